@@ -146,7 +146,7 @@ pub(crate) enum Command {
     /// Takes plain JSON, and signs, routes and retries with member keys. A request with an Idempotency-Key header is
     /// executed at most once. Every caller needs a token; on a development network, one is saved as `token` in --dir.
     /// /openapi.json describes the routes. Logs to standard error, and runs until SIGTERM or SIGINT.
-    Gateway(gateway::Gateway),
+    Gateway(Box<gateway::Gateway>),
     /// Link this ledger with others, so that it can verify their state.
     ///
     /// A link holds the other ledger's voters, and is approved by this ledger's administrators. Intents across ledgers

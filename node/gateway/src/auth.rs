@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
+use quipu_ledger::operation::Namespace;
 use quipu_node::server::{CurrentAccess, Problem, ProblemType};
 
 use self::oidc::OidcVerifier;
@@ -195,6 +196,34 @@ impl Caller {
     pub(crate) fn refuse_hosted(&self, reason: &str) -> Result<(), Problem> {
         let refusal = |_| Err(Problem::new(FORBIDDEN, format!("{} is a hosted member, {reason}", self.id())));
         self.hosted_member().map_or(Ok(()), refusal)
+    }
+
+    /// The namespaces in which the caller has only its own part. [`Self::may`] is false for them, so a route that does
+    /// not know of parts refuses.
+    pub(crate) fn own(&self) -> &[String] {
+        &self.identity.grant.own
+    }
+
+    /// Whether `namespace` is among [`Self::own`].
+    pub(crate) fn shares(&self, namespace: &Namespace) -> bool {
+        self.own().iter().any(|name| name == namespace.as_str())
+    }
+
+    /// Fails with 403 if the caller is kept apart from its rivals, as a hosted member or by an own part. `action` would
+    /// show what they do.
+    pub(crate) fn refuse_confined(&self, action: &str) -> Result<(), Problem> {
+        if self.hosted_member().is_none() && self.own().is_empty() {
+            return Ok(());
+        }
+        Err(Problem::new(FORBIDDEN, format!("{} has `member` or `own`, and so cannot {action}", self.id())))
+    }
+
+    /// Fails with 403 unless the caller has `access` to what it may use.
+    pub(crate) fn require_access(&self, access: Access) -> Result<(), Problem> {
+        if access <= self.identity.grant.access {
+            return Ok(());
+        }
+        Err(Problem::new(FORBIDDEN, format!("{} has no {access} access", self.id())))
     }
 
     /// Counts a write request against the caller's `bytes_per_day`, or fails with 429.

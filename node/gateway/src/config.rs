@@ -65,8 +65,12 @@ pub struct Grant {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// The namespaces that the caller may use, or `*` for all.
+    #[serde(default)]
     pub namespaces: Vec<String>,
-    /// What the caller may do in them.
+    /// The namespaces in which the caller may use only its member's keys and accounts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own: Vec<String>,
+    /// What the caller may do in both kinds of namespace.
     pub access: Access,
     /// What the caller may do with the private values in them. `access` gives none of this.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,7 +138,16 @@ impl Grant {
     /// A grant with the default rate limit, and without private values.
     #[must_use]
     pub const fn new(key: String, namespaces: Vec<String>, access: Access) -> Self {
-        Self { key, member: None, namespaces, access, private: None, requests_per_second: None, bytes_per_day: None }
+        Self {
+            key,
+            member: None,
+            namespaces,
+            own: Vec::new(),
+            access,
+            private: None,
+            requests_per_second: None,
+            bytes_per_day: None,
+        }
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -146,7 +159,17 @@ impl Grant {
             ensure(self.namespaces != [ALL_NAMESPACES], "with `member`, `namespaces` must list names, not \"*\"")?;
             ensure(self.private.is_none(), "a caller with `member` cannot have `private`")?;
         }
-        let are_names = !self.namespaces.is_empty() && self.namespaces.iter().all(|name| Namespace::new(name).is_ok());
+        for name in &self.own {
+            ensure(Namespace::new(name).is_ok(), "`own` must list whole names (a-z, 0-9, '-', '_', '.')")?;
+            let is_companion = |of: &str, other: &str| matches!(other.strip_prefix(of), Some(".balance" | ".owner"));
+            let overlaps = |whole: &String| {
+                whole == name || whole == ALL_NAMESPACES || is_companion(name, whole) || is_companion(whole, name)
+            };
+            let reason = format!("{name} is in `own`, so `namespaces` cannot have it, its companion, or \"*\"");
+            ensure(!self.namespaces.iter().any(overlaps), reason)?;
+        }
+        let has_any = !self.namespaces.is_empty() || !self.own.is_empty();
+        let are_names = has_any && self.namespaces.iter().all(|name| Namespace::new(name).is_ok());
         ensure(
             are_names || self.namespaces == [ALL_NAMESPACES],
             "`namespaces` must list whole names (a-z, 0-9, '-', '_', '.'), or only \"*\" for all",

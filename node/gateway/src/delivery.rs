@@ -292,6 +292,7 @@ async fn deliver(
             let ledger = ledgers.first();
             let writer = ledger.writer().with_memo(memo).with_journal(journal);
             let writer = if write.prechecks { writer.with_precheck() } else { writer };
+            let writer = if write.has_reads { writer.without_declaring_reads() } else { writer };
             // A repeat sends a stored transaction unchecked, so none is signed until the namespaces are known.
             let applied = match ledger.client.refuse_plain_values(&write.operations, ledger.timeout).await {
                 Ok(()) => Box::pin(apply(&writer, &write.operations, write.is_marked)).await,
@@ -303,7 +304,7 @@ async fn deliver(
             }
         }
     };
-    let reply = Reply::of(&result, &write.origins, is_sharded).with_grant_hint(&write);
+    let reply = Reply::of(&result, &write.origins, is_sharded).with_grant_hint(&write).with_outdated_reads(&write);
     let latest = attempts.latest.lock().take();
     let Err(error) = &result else {
         return Ok((amend(reply, &write.operations).with_warnings(write.warnings), End::Final));

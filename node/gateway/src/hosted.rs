@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::members::{Members, is_placeholder};
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_node::server::Problem;
 
-use crate::auth::{Caller, FORBIDDEN};
-use crate::config::Access;
+use crate::auth::Caller;
 use crate::member::Member;
+use crate::own_part::OwnPart;
 use crate::reply::unavailable;
 use crate::scope;
 
@@ -26,16 +26,13 @@ pub(crate) struct MemberList {
     /// When the last read began or, if no node answered, ended. It is locked during a read.
     read_at: tokio::sync::Mutex<Option<Instant>>,
     last: parking_lot::Mutex<Option<(Instant, Arc<Members>)>>,
+    /// The members without the role of which the log has warned.
+    unprotected: parking_lot::Mutex<BTreeSet<String>>,
 }
 
-/// The key in force of the member `name`, according to a read that began after `since`. If no node answers, the last
-/// answer holds.
-pub(crate) async fn key_in_force(
-    connection: &Member,
-    name: &str,
-    since: Instant,
-) -> Result<Option<PublicKey>, Problem> {
-    let MemberList { read_at, last } = &connection.member_list;
+/// The members in force, according to a read that began after `since`. If no node answers, the last answer holds.
+async fn members_in_force(connection: &Member, since: Instant) -> Result<Arc<Members>, Problem> {
+    let MemberList { read_at, last, .. } = &connection.member_list;
     let mut read_at = read_at.lock().await;
     if *read_at <= Some(since) {
         let began = Instant::now();
@@ -45,7 +42,34 @@ pub(crate) async fn key_in_force(
         });
     }
     let (_, members) = last.lock().clone().ok_or_else(|| unavailable("no node gives the list of members"))?;
-    Ok(members.named(name).map(|member| member.key).filter(|key| !is_placeholder(key)))
+    Ok(members)
+}
+
+/// The key of the member `name` among [`members_in_force`].
+pub(crate) async fn key_in_force(
+    connection: &Member,
+    name: &str,
+    since: Instant,
+) -> Result<Option<PublicKey>, Problem> {
+    let members = members_in_force(connection, since).await?;
+    let key = members.named(name).map(|member| member.key).filter(|key| !is_placeholder(key));
+    key.inspect(|key| warn_unless_hosted(connection, &members, name, key));
+    Ok(key)
+}
+
+fn warn_unless_hosted(connection: &Member, members: &Members, name: &str, key: &PublicKey) {
+    if !members.is_hosted(key) && connection.member_list.unprotected.lock().insert(name.to_owned()) {
+        tracing::warn!(
+            member = name,
+            "a caller's member lacks the role quipu.hosted, so nodes show it the whole chain"
+        );
+    }
+}
+
+/// The name of the connection's own key among [`members_in_force`].
+pub(crate) async fn name_in_force(connection: &Member, since: Instant) -> Result<Option<String>, Problem> {
+    let key = connection.ledgers.first().signer().public();
+    Ok(members_in_force(connection, since).await?.get(&key).map(|member| member.name.clone()))
 }
 
 /// Whether `sender` is the key in force of the member `name`.
@@ -56,8 +80,13 @@ pub(crate) async fn is_sender(
     received_at: Instant,
 ) -> Result<bool, Problem> {
     let recent = connection.member_list.last.lock().clone().filter(|(read_at, _)| read_at.elapsed() < MAX_WRITE_AGE);
-    let is_listed = recent.is_some_and(|(_, members)| members.get(sender).is_some_and(|member| member.name == name));
-    Ok(is_listed || key_in_force(connection, name, received_at).await? == Some(*sender))
+    if let Some((_, members)) = recent
+        && members.get(sender).is_some_and(|member| member.name == name)
+    {
+        warn_unless_hosted(connection, &members, name, sender);
+        return Ok(true);
+    }
+    Ok(key_in_force(connection, name, received_at).await? == Some(*sender))
 }
 
 /// The namespace whose policy a key of the system namespace records. A hosted member may read that of its own.
@@ -66,24 +95,25 @@ pub(crate) fn policy_of(namespace: &Namespace, key: &[u8]) -> Option<Namespace> 
     Namespace::new(str::from_utf8(name).ok()?).ok()
 }
 
-/// Fails with 403 unless the caller may send operations with these namespaces and keys, each of which writes or not.
-/// Conditions count too, because an outcome shows whether a guessed value is right.
-pub(crate) async fn require_scope<'a>(
-    connection: &Member,
+/// Fails with 403 unless the caller may send `operations`. Conditions count too, because an outcome shows whether a
+/// guessed value is right.
+pub(crate) async fn require_scope(
+    connection: &Arc<Member>,
     caller: &Caller,
-    operations: impl IntoIterator<Item = (&'a Namespace, &'a [u8], bool)>,
+    operations: &[Operation],
 ) -> Result<(), Problem> {
-    let namespaces = BTreeSet::from_iter(operations.into_iter().map(|(namespace, key, writes)| {
-        policy_of(namespace, key).filter(|_| !writes).unwrap_or_else(|| namespace.clone())
+    if let Some(part) = OwnPart::of(caller, connection, Instant::now()).await? {
+        for operation in operations {
+            part.require_sendable(operation).await?;
+        }
+        return Ok(());
+    }
+    let namespaces = BTreeSet::from_iter(operations.iter().map(|operation| {
+        let namespace = operation.namespace();
+        policy_of(namespace, operation.key()).filter(|_| !operation.writes()).unwrap_or_else(|| namespace.clone())
     }));
     for namespace in namespaces {
-        scope::require(connection, caller, Access::Write, &namespace).await?;
-        if connection.shards(&namespace).await?.is_some() {
-            return Err(Problem::new(
-                FORBIDDEN,
-                format!("a hosted member cannot write the sharded namespace {namespace}"),
-            ));
-        }
+        scope::require_unsharded(connection, caller, &namespace).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | Accepted by the node's listener, with its timeouts, TLS, quotas and access log | `server` |
 //! | Authenticated, and mapped to a member key and namespaces | `auth`, `auth_log`, `config`, `member` |
-//! | Parsed, and checked against those namespaces | `planner`, `scope` |
+//! | Parsed, and checked against those namespaces | `planner`, `scope`, `own_part` |
 //! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit`, `log` |
 //! | Answered | `reply` |
 //!
@@ -36,6 +36,7 @@ mod log;
 mod member;
 mod metrics;
 mod openapi;
+mod own_part;
 mod planner;
 mod private;
 mod reads;

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use crate::auth::Caller;
 use crate::hosted::key_in_force;
 use crate::member::Member;
+use crate::own_part::OwnPart;
 use crate::state::Gateway;
 
 /// How long the nodes may take to show whether they accept a key.
@@ -68,21 +69,27 @@ async fn require_hosted(connection: &Member, caller: &Caller, since: Instant) ->
 }
 
 /// Resolves once the nodes refuse the caller's key, which is at first that of `member`. Dropping it ends the checks.
+/// If the caller has the own part of the member `name`, it also resolves once its key has another name.
 ///
 /// They run in a task of their own. A stream is not polled while its subscriber does not read, and it would then hold up
 /// the check that it shares with the key's other streams.
-pub(crate) fn locked_out(gateway: Gateway, caller: Caller, member: Arc<Member>) -> oneshot::Receiver<()> {
+pub(crate) fn locked_out(
+    gateway: Gateway,
+    caller: Caller,
+    member: Arc<Member>,
+    name: Option<String>,
+) -> oneshot::Receiver<()> {
     let (mut sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
         tokio::select! {
             () = sender.closed() => {}
-            () = check_until_refused(&gateway, &caller, member) => {}
+            () = check_until_refused(&gateway, &caller, member, name) => {}
         }
     });
     receiver
 }
 
-async fn check_until_refused(gateway: &Gateway, caller: &Caller, mut member: Arc<Member>) {
+async fn check_until_refused(gateway: &Gateway, caller: &Caller, mut member: Arc<Member>, name: Option<String>) {
     loop {
         let since = Instant::now();
         tokio::time::sleep(STREAM_CHECK_PERIOD).await;
@@ -90,6 +97,10 @@ async fn check_until_refused(gateway: &Gateway, caller: &Caller, mut member: Arc
         match usable_member(gateway, caller, member, standing).await {
             Some(usable) if require_hosted(&usable, caller, since).await.is_ok() => member = usable,
             _ => return,
+        }
+        let part = OwnPart::of(caller, &member, since).await;
+        if !part.is_ok_and(|part| part.as_ref().map(OwnPart::name) == name.as_deref()) {
+            return;
         }
     }
 }

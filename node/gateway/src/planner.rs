@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quipu_client::linked::Ledgers;
+use quipu_client::plan::Step;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Name;
 
@@ -41,6 +42,12 @@ pub enum Source<'a> {
 pub trait Draft: Send + Sync {
     /// The namespaces that they name.
     fn namespaces(&self) -> BTreeSet<Namespace>;
+
+    /// The parsed operations, for the gateway to check and change before they are planned. Without them, a caller with
+    /// an own part cannot write.
+    fn steps_mut(&mut self) -> Option<&mut [Step]> {
+        None
+    }
 
     /// Resolves accounts, amounts and holds, and adds the claims and guards that the namespaces' policies need.
     fn plan<'a>(&'a self, options: PlanOptions<'a>) -> BoxFuture<'a, Result<Planned, PlanError>>;

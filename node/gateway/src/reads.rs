@@ -8,6 +8,7 @@ mod claim;
 mod events;
 mod evidence;
 mod nodes;
+mod own_reads;
 mod past;
 mod reader;
 mod relay;
@@ -34,8 +35,9 @@ use quipu_node::api::http::{Params, node_document};
 use quipu_node::server::{MemoryReservation, Problem};
 use utoipa::PartialSchema as _;
 use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
-use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, RefOr, Required, Type};
+use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, RefOr, Required, Schema, Type};
 
+use self::own_reads::Treatment;
 pub(crate) use self::past::height_at;
 use self::reader::Reader;
 use self::relay::Relayed;
@@ -45,6 +47,7 @@ use self::target::Target;
 use self::visibility::Visibility;
 use crate::auth::Caller;
 use crate::config::Access;
+use crate::own_part::OwnPart;
 use crate::state::Gateway;
 use crate::{hosted, lockout};
 
@@ -74,41 +77,41 @@ const SENDER_PROOFS: &str = "/v1/transactions/{id}/sender";
 /// The paths that take a POST from a hosted member.
 pub(crate) const RELAYED: [&str; 2] = [SUBMISSIONS, TRIALS];
 
-const ROUTES: [(&str, Kind); 34] = [
-    ("/v1/state/{namespace}", Kind::Scan),
-    ("/v1/state/{namespace}/{*key}", Kind::Value),
-    ("/v1/history/{namespace}/{*key}", Kind::History),
-    ("/v1/proof/{namespace}/{*key}", Kind::Proof),
-    ("/v1/owners/{namespace}/{*key}", Kind::Records),
-    ("/v1/assets/{namespace}", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}/accounts", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}/accounts/{account}", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}/accounts/{account}/statement", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}/holds", Kind::Records),
-    ("/v1/assets/{namespace}/{asset}/allowances", Kind::Records),
-    ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records),
-    ("/v1/rules/{namespace}", Kind::Records),
-    (TRIALS, Kind::Records),
-    ("/v1/shards/{namespace}", Kind::Records),
-    ("/v1/shards/{namespace}/keys", Kind::Records),
-    ("/v1/transactions/{id}", Kind::Transaction),
-    ("/v1/transactions/{id}/receipt", Kind::Transaction),
-    (SENDER_PROOFS, Kind::Transaction),
-    ("/v1/events", Kind::Events),
-    ("/v1/network", Kind::Network),
-    ("/v1/governance", Kind::Network),
-    ("/v1/status", Kind::Network),
-    ("/v1/nodes", Kind::Network),
-    ("/v1/links", Kind::Network),
-    ("/v1/blocks", Kind::Network),
-    ("/v1/blocks/{block}", Kind::Ledger),
-    ("/v1/transactions", Kind::Ledger),
-    ("/v1/activity", Kind::Ledger),
-    ("/v1/governance/history", Kind::Ledger),
-    ("/v1/assets", Kind::Ledger),
-    ("/v1/intents", Kind::Ledger),
-    ("/v1/intents/{id}", Kind::Ledger),
+const ROUTES: [(&str, Kind, Treatment); 34] = [
+    ("/v1/state/{namespace}", Kind::Scan, Treatment::Scan),
+    ("/v1/state/{namespace}/{*key}", Kind::Value, Treatment::Key),
+    ("/v1/history/{namespace}/{*key}", Kind::History, Treatment::Key),
+    ("/v1/proof/{namespace}/{*key}", Kind::Proof, Treatment::Refused),
+    ("/v1/owners/{namespace}/{*key}", Kind::Records, Treatment::Refused),
+    ("/v1/assets/{namespace}", Kind::Records, Treatment::Assets),
+    ("/v1/assets/{namespace}/{asset}", Kind::Records, Treatment::Assets),
+    ("/v1/assets/{namespace}/{asset}/accounts", Kind::Records, Treatment::Accounts),
+    ("/v1/assets/{namespace}/{asset}/accounts/{account}", Kind::Records, Treatment::Owner(5)),
+    ("/v1/assets/{namespace}/{asset}/accounts/{account}/statement", Kind::Records, Treatment::Owner(5)),
+    ("/v1/assets/{namespace}/{asset}/holds", Kind::Records, Treatment::Refused),
+    ("/v1/assets/{namespace}/{asset}/allowances", Kind::Records, Treatment::Refused),
+    ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records, Treatment::Owner(3)),
+    ("/v1/rules/{namespace}", Kind::Records, Treatment::Common),
+    (TRIALS, Kind::Records, Treatment::Common),
+    ("/v1/shards/{namespace}", Kind::Records, Treatment::Common),
+    ("/v1/shards/{namespace}/keys", Kind::Records, Treatment::Refused),
+    ("/v1/transactions/{id}", Kind::Transaction, Treatment::Refused),
+    ("/v1/transactions/{id}/receipt", Kind::Transaction, Treatment::Refused),
+    (SENDER_PROOFS, Kind::Transaction, Treatment::Refused),
+    ("/v1/events", Kind::Events, Treatment::Events),
+    ("/v1/network", Kind::Network, Treatment::Refused),
+    ("/v1/governance", Kind::Network, Treatment::Refused),
+    ("/v1/status", Kind::Network, Treatment::Refused),
+    ("/v1/nodes", Kind::Network, Treatment::Refused),
+    ("/v1/links", Kind::Network, Treatment::Refused),
+    ("/v1/blocks", Kind::Network, Treatment::Refused),
+    ("/v1/blocks/{block}", Kind::Ledger, Treatment::Refused),
+    ("/v1/transactions", Kind::Ledger, Treatment::Refused),
+    ("/v1/activity", Kind::Ledger, Treatment::Refused),
+    ("/v1/governance/history", Kind::Ledger, Treatment::Refused),
+    ("/v1/assets", Kind::Ledger, Treatment::Refused),
+    ("/v1/intents", Kind::Ledger, Treatment::Refused),
+    ("/v1/intents/{id}", Kind::Ledger, Treatment::Refused),
 ];
 
 /// An answer depends on the token, so no cache may keep it. A browser must not take a raw value for a page.
@@ -117,7 +120,7 @@ pub(crate) const RESPONSE_HEADERS: [(&str, &str); 2] =
 
 /// The schema, name, type and description of each field that the gateway adds to a node's answers.
 const ADDED_FIELDS: [(&str, &str, Type, &str); 4] = [
-    ("Transaction", "redacted", Type::Boolean, "True if the operations in other namespaces are omitted."),
+    ("Transaction", "redacted", Type::Boolean, "True if operations that the caller may not see are omitted."),
     ("ValueView", "shard", Type::String, "The shard to which the heights refer."),
     ("HistoryPage", "shard", Type::String, "The shard to which the heights refer, unless an entry names its own."),
     ("VersionView", "shard", Type::String, "The shard that has this version, if the key has moved between shards."),
@@ -143,9 +146,9 @@ pub(crate) fn routes() -> Router<Gateway> {
     let relayed = Router::new()
         .route(SUBMISSIONS, post(async |request: Relayed| (RESPONSE_HEADERS, Box::pin(request.submit()).await)))
         .route(TRIALS, post(async |request: Relayed| (RESPONSE_HEADERS, Box::pin(request.try_rules()).await)));
-    ROUTES.into_iter().fold(relayed, |router, (path, kind)| {
+    ROUTES.into_iter().fold(relayed, |router, (path, kind, treatment)| {
         let handler = move |State(gateway), caller, memory, params, uri, headers| async move {
-            (RESPONSE_HEADERS, serve(kind, gateway, caller, memory, params, uri, headers).await)
+            (RESPONSE_HEADERS, serve((kind, treatment), gateway, caller, memory, params, uri, headers).await)
         };
         router.route(path, get(handler))
     })
@@ -176,7 +179,7 @@ pub(crate) fn document() -> OpenApi {
         }
         described.insert(SENDER_PROOFS.to_owned(), item);
     }
-    for (path, kind) in ROUTES {
+    for (path, kind, _) in ROUTES {
         let path = path.replace('*', "");
         let Some(mut operation) = described.remove(&path).and_then(|item| item.get) else {
             continue;
@@ -197,6 +200,10 @@ pub(crate) fn document() -> OpenApi {
         document.paths.add_path_operation(path, vec![HttpMethod::Get], operation);
     }
     let schemas = &mut document.components.get_or_insert_default().schemas;
+    if let Some(RefOr::T(Schema::Object(asset))) = schemas.get_mut("AssetView") {
+        // A caller with an own part does not get it.
+        asset.required.retain(|field| field != "issued");
+    }
     for (name, field, kind, description) in ADDED_FIELDS {
         let property = ObjectBuilder::new().schema_type(kind).description(Some(description));
         schemas.entry(name.to_owned()).and_modify(|schema| {
@@ -208,7 +215,7 @@ pub(crate) fn document() -> OpenApi {
 }
 
 async fn serve(
-    kind: Kind,
+    (kind, treatment): (Kind, Treatment),
     gateway: Gateway,
     caller: Caller,
     memory: MemoryReservation,
@@ -235,7 +242,7 @@ async fn serve(
     let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
     let is_member =
         lockout::require_member(gateway.clone(), caller.clone(), Arc::clone(&member), consistency, received_at);
-    let reader = Reader {
+    let mut reader = Reader {
         nodes: gateway.upstreams.own.clone(),
         target,
         visibility: Visibility::new(caller, member),
@@ -245,13 +252,19 @@ async fn serve(
         _places: places,
     };
     // The check runs beside the read. A failed read waits for it too, because "not found" is an answer.
-    let reading = Box::pin(read(kind, reader, namespace, params, uri)).map(Ok::<_, Problem>);
+    let reading = Box::pin(async move {
+        let visibility = &mut reader.visibility;
+        visibility.part = OwnPart::of(&visibility.caller, &visibility.member, received_at).await?;
+        read(kind, treatment, reader, namespace, params, uri).await
+    });
+    let reading = reading.map(Ok::<_, Problem>);
     let ((), response) = tokio::try_join!(is_member, reading)?;
     response
 }
 
 async fn read(
     kind: Kind,
+    treatment: Treatment,
     mut reader: Reader,
     namespace: Option<Namespace>,
     mut params: Params,
@@ -265,11 +278,9 @@ async fn read(
         reader.select_shard(&String::from_utf8_lossy(&name)).await?;
         has_shard = true;
     }
+    let mut is_divided = false;
     if let Some(namespace) = &namespace {
-        let is_hosted_value = kind == Kind::Value && reader.visibility.caller.hosted_member().is_some();
-        let policy_of =
-            params.segment(3, "key").ok().filter(|_| is_hosted_value).and_then(|key| hosted::policy_of(namespace, key));
-        reader.visibility.require(policy_of.as_ref().unwrap_or(namespace)).await?;
+        is_divided = require_scope(kind, treatment, &mut reader, namespace, &mut params).await?;
         if kind != Kind::Records
             && let Some(shards) = reader.shards(namespace).await?
         {
@@ -327,9 +338,43 @@ async fn read(
                 let visible = reader.visibility.transaction(&answer.body).await?;
                 answer.body = visible.ok_or_else(visibility::foreign_transaction)?;
             }
-            Kind::History | Kind::Network => answer.body = reader.visibility.listing(&answer.body).await?,
+            Kind::History => {
+                if reader.visibility.part.is_some() {
+                    answer.body = Box::pin(own_reads::with_all_operations(&mut reader, &answer.body)).await?;
+                }
+                answer.body = reader.visibility.history(&answer.body).await?;
+            }
+            Kind::Network => {
+                let lists_namespaces = matches!(uri.path(), "/v1/network" | "/v1/governance");
+                let also = if lists_namespaces { reader.visibility.caller.own() } else { &[] };
+                answer.body = reader.visibility.listing(&answer.body, also).await?;
+            }
+            _ if is_divided && treatment == Treatment::Assets => answer.body = own_reads::without_issued(&answer.body)?,
             _ => {}
         }
     }
     answer.into_response(reader.memory)
+}
+
+/// Fails with 403 unless the caller may make this read in `namespace`. Returns whether it has only an own part there, to
+/// which the read is then narrowed.
+async fn require_scope(
+    kind: Kind,
+    treatment: Treatment,
+    reader: &mut Reader,
+    namespace: &Namespace,
+    params: &mut Params,
+) -> Result<bool, Problem> {
+    let Reader { visibility, target, .. } = reader;
+    let is_hosted_value = kind == Kind::Value && visibility.caller.hosted_member().is_some();
+    let key = params.segment(3, "key").ok().filter(|_| is_hosted_value);
+    let policy_of = key.and_then(|key| hosted::policy_of(namespace, key));
+    let treatment = if policy_of.is_some() { Treatment::Common } else { treatment };
+    let namespace = policy_of.as_ref().unwrap_or(namespace);
+    if let Some(part) = visibility.part.as_ref().filter(|_| !visibility.is_on_other_shard())
+        && let Some(division) = part.usable_division(namespace).await?
+    {
+        return own_reads::restrict(part, division, treatment, params, target).map(|()| true);
+    }
+    visibility.require(namespace).await.map(|()| false)
 }

@@ -225,6 +225,14 @@ impl Reply {
         self.with_field("hint", hint.into())
     }
 
+    /// If `write` has failed because a rule has changed since its reads were declared, asks for a new plan.
+    pub(crate) fn with_outdated_reads(self, write: &Write) -> Self {
+        if !write.has_reads || self.field("code") != Detail::UndeclaredRead.code() {
+            return self;
+        }
+        conflict(OUTDATED, "the keys that a rule reads changed after the write was planned".to_owned()).into()
+    }
+
     fn fields(&self) -> Map<String, Value> {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }

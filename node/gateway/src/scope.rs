@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
 use quipu_node::server::Problem;
 
-use crate::auth::Caller;
+use crate::auth::{Caller, FORBIDDEN};
 use crate::config::Access;
 use crate::member::Member;
 
@@ -28,7 +29,7 @@ pub(crate) async fn require(
         return caller.require_all(access);
     }
     if member.markers().is_some_and(|markers| markers.namespace() == namespace) {
-        caller.refuse_hosted("and cannot use the namespace of the idempotency keys")?;
+        caller.refuse_confined("use the namespace of the idempotency keys")?;
     }
     let direct = caller.require(access, namespace.as_str());
     if direct.is_err()
@@ -39,6 +40,36 @@ pub(crate) async fn require(
         return Ok(());
     }
     direct
+}
+
+/// Whether the caller may read all of `namespace`. Fails only if the ledger had to be asked, and did not answer.
+pub(crate) async fn includes(member: &Member, caller: &Caller, namespace: &Namespace) -> Result<bool, Problem> {
+    is_allowed(require(member, caller, Access::Read, namespace).await)
+}
+
+/// Turns a 403 into false.
+pub(crate) fn is_allowed(verdict: Result<(), Problem>) -> Result<bool, Problem> {
+    match verdict {
+        Err(problem) if problem.status() == StatusCode::FORBIDDEN => Ok(false),
+        verdict => verdict.map(|()| true),
+    }
+}
+
+/// Like [`require`] for a write, by a caller whose rules may read only its scope. That is not checked across shards.
+pub(crate) async fn require_unsharded(member: &Member, caller: &Caller, namespace: &Namespace) -> Result<(), Problem> {
+    require(member, caller, Access::Write, namespace).await?;
+    if member.shards(namespace).await?.is_some() {
+        caller.refuse_confined(&format!("write the sharded namespace {namespace}"))?;
+    }
+    Ok(())
+}
+
+/// The refusal of a write whose rule reads outside the caller's scope. It names no key, because a second read can depend
+/// on the value of the first.
+pub(crate) fn foreign_read(caller: &Caller, read: Option<&Operation>) -> Problem {
+    let key = read.map(|read| format!("{}/{}", read.namespace(), read.key().escape_ascii()));
+    tracing::info!(caller = caller.id(), key, "a rule reads a key that the caller may not");
+    Problem::new(FORBIDDEN, "a rule reads a key that this token may not; the gateway's log names it")
 }
 
 /// Fails with 403 if a caller without the private scope changes the records of a private namespace. It could otherwise
@@ -73,7 +104,7 @@ fn is_access_record(value: &[u8]) -> bool {
 }
 
 /// The namespace and the policy that would make `namespace` a companion.
-fn parent_of(namespace: &Namespace) -> Option<(Namespace, Policy)> {
+pub(crate) fn parent_of(namespace: &Namespace) -> Option<(Namespace, Policy)> {
     let parent = Namespace::new(namespace.as_str().rsplit_once('.')?.0).ok()?;
     let mut policies = [Policy::Owned, Policy::Assets].into_iter();
     let policy = policies.find(|policy| policy.companion(&parent).as_ref() == Some(namespace))?;

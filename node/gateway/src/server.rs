@@ -269,7 +269,7 @@ fn notify(state: NotifyState<'_>) {
 
 fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
     let scrape = move |caller: Caller, State(gateway): State<Gateway>| {
-        std::future::ready(caller.refuse_hosted("and cannot read the metrics").map(|()| metrics.response(&gateway)))
+        std::future::ready(caller.refuse_confined("read the metrics").map(|()| metrics.response(&gateway)))
     };
     let private = get(private::read::get).put(routes::put_private).delete(routes::erase_private);
     let no_store = map_response(async |response: Response| (reads::RESPONSE_HEADERS, response));

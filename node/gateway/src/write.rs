@@ -34,6 +34,7 @@ use crate::config::Access;
 use crate::delivery::{Amend, Fingerprint, fingerprint, payment_id};
 use crate::lockout::require_member;
 use crate::member::Member;
+use crate::own_part::OwnPart;
 use crate::planner::{Draft, PlanOptions, Planned};
 use crate::reply::{Reply, unavailable};
 use crate::scope;
@@ -57,6 +58,8 @@ pub(crate) struct Write {
     pub(crate) hash: Option<String>,
     /// Whether the operations end with those of a marker.
     pub(crate) is_marked: bool,
+    /// Whether the operations declare all keys that rules may read, so that the client must add none.
+    pub(crate) has_reads: bool,
     /// Whether nothing may be sent that the ledger would refuse.
     pub(crate) prechecks: bool,
     /// See [`Draft::warnings`].
@@ -157,13 +160,17 @@ impl WriteRequest {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
         }
         let member = self.gateway.member(caller, self.received_at).await?;
-        let draft = member.planner.parse(envelope.source, &envelope.namespace).map_err(Problem::invalid)?;
+        let mut draft = member.planner.parse(envelope.source, &envelope.namespace).map_err(Problem::invalid)?;
         // This includes requires: one reveals a value, and in an intent it locks its key.
         let namespaces = draft.namespaces();
-        for namespace in &namespaces {
-            // A refused request has no planned keys, so its line in the access log names the namespace.
-            let note = |_: &Problem| CurrentAccess::note(|line| line.set_target("namespace", namespace.as_str()));
-            scope::require(&member, caller, Access::Write, namespace).await.inspect_err(note)?;
+        if let Some(part) = self.own_part(&member).await? {
+            Box::pin(part.restrict_steps(draft.steps_mut().ok_or_else(|| part.foreign())?)).await?;
+        } else {
+            for namespace in &namespaces {
+                // A refused request has no planned keys, so its line in the access log names the namespace.
+                let note = |_: &Problem| CurrentAccess::note(|line| line.set_target("namespace", namespace.as_str()));
+                scope::require(&member, caller, Access::Write, namespace).await.inspect_err(note)?;
+            }
         }
         let request = fingerprint(self.params.path(), format == BodyFormat::Json, &self.body);
         let default_id = |index| payment_id(caller.id(), headers, index);
@@ -180,6 +187,21 @@ impl WriteRequest {
         self.respond(&member, reply, is_replay).await
     }
 
+    async fn own_part(&self, member: &Arc<Member>) -> Result<Option<OwnPart>, Problem> {
+        let part = OwnPart::of(&self.caller, member, self.received_at).await;
+        if part.is_err() {
+            // No node gives a revoked key its name, and that is no reason to retry.
+            self.require_member(member).await?;
+        }
+        part
+    }
+
+    async fn require_member(&self, member: &Arc<Member>) -> Result<(), Problem> {
+        let gateway = self.gateway.clone();
+        let caller = self.caller.clone();
+        Box::pin(require_member(gateway, caller, Arc::clone(member), Consistency::Linearizable, self.received_at)).await
+    }
+
     /// Returns the reply, and whether it is that of an earlier request. `plan` relies on the layouts of `namespaces`.
     async fn deliver<F: Future<Output = Result<Write, Problem>>>(
         &self,
@@ -194,10 +216,17 @@ impl WriteRequest {
         }
         let caller = self.caller.id();
         let headers = &self.parts.headers;
+        let part = self.own_part(member).await?;
         let mut retries = 1..MAX_PLANS;
         loop {
             // Pinned here, so that the futures below hold a reference to it instead of a copy each.
-            let plan = pin!(plan());
+            let plan = pin!(async {
+                let write = plan().await?;
+                match &part {
+                    Some(part) => Box::pin(part.restrict_write(write)).await,
+                    None => Ok(write),
+                }
+            });
             let delivery = (self.gateway.deliveries).run(caller, headers, request, amend, member, plan);
             let (reply, is_replay) = delivery.await.unwrap_or_else(|problem| (problem.into(), false));
             member.record_write(namespaces, reply.status == StatusCode::OK);
@@ -206,14 +235,7 @@ impl WriteRequest {
             }
             // The ledger has not seen this request, so it has had no chance to refuse a revoked key.
             if is_replay || reply.is_own_refusal() {
-                let is_member = require_member(
-                    self.gateway.clone(),
-                    self.caller.clone(),
-                    Arc::clone(member),
-                    Consistency::Linearizable,
-                    self.received_at,
-                );
-                Box::pin(is_member).await?;
+                self.require_member(member).await?;
             }
             if !reply.needs_new_plan() || retries.next().is_none() {
                 return Ok((reply, is_replay));

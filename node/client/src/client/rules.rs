@@ -273,7 +273,10 @@ impl Client {
         }
         let overrides = BTreeMap::new();
         let trial = Box::pin(self.try_rules_with_memo(sender, operations, memo, None, &overrides, timeout));
-        let refusal = tokio::time::timeout(timeout, trial).await.ok()?.ok()?.refusal?;
+        let run = tokio::time::timeout(timeout, trial).await.ok()?.ok()?;
+        // With other reads this is another evaluation, whose error could quote a value that the sender may not see.
+        let has_same_reads = run.requires(0).next().is_none();
+        let refusal = run.refusal.filter(|_| has_same_reads)?;
         let is_same = refusal.rule.name == rule.name && rule.namespace.as_ref() == Some(&refusal.namespace);
         refusal.error.filter(|_| is_same)
     }

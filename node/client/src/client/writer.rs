@@ -48,6 +48,7 @@ pub struct Writer {
     pub(crate) journal: Option<Arc<dyn Journal>>,
     pub(super) lifetime: Option<Lifetime>,
     adds_claims: bool,
+    declares_reads: bool,
     pub(crate) prechecks: bool,
     /// The owner of claimed keys, if it is not the sender.
     owner: Option<String>,
@@ -182,6 +183,7 @@ impl Client {
             journal: None,
             lifetime: None,
             adds_claims: false,
+            declares_reads: true,
             prechecks: false,
             owner: None,
             turn: None,
@@ -223,6 +225,15 @@ impl Writer {
     #[must_use]
     pub fn with_precheck(mut self) -> Self {
         self.prechecks = true;
+        self
+    }
+
+    /// Returns a writer that adds no conditions for the keys that rules read, because the caller has checked and added
+    /// them. If they are outdated, the write fails.
+    #[doc(hidden)] // For the gateway.
+    #[must_use]
+    pub const fn without_declaring_reads(mut self) -> Self {
+        self.declares_reads = false;
         self
     }
 

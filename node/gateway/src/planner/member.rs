@@ -97,6 +97,10 @@ impl Draft for Steps<'_> {
         self.steps.iter().map(|step| step.namespace().clone()).collect()
     }
 
+    fn steps_mut(&mut self) -> Option<&mut [Step]> {
+        Some(&mut self.steps)
+    }
+
     fn plan<'a>(&'a self, options: PlanOptions<'a>) -> BoxFuture<'a, Result<Planned, PlanError>> {
         Box::pin(async move {
             let planned = match self.plain() {

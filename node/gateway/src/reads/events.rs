@@ -29,7 +29,8 @@ const MAX_EVENT_BYTES: usize = 8 * 1024 * 1024;
 /// gateway stops.
 pub(super) fn relay(reader: Reader, source: OpenStream, senders: Option<SenderFilter>) -> Response {
     let caller = reader.visibility.caller.clone();
-    let lockout = locked_out(reader.gateway.clone(), caller.clone(), Arc::clone(&reader.visibility.member));
+    let name = reader.visibility.part.as_ref().map(|part| part.name().to_owned());
+    let lockout = locked_out(reader.gateway.clone(), caller.clone(), Arc::clone(&reader.visibility.member), name);
     let mut stopping = reader.gateway.stopping.clone();
     let end = async move {
         tokio::select! {

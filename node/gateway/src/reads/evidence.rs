@@ -7,7 +7,7 @@ use quipu_node::server::{NOT_FOUND, Problem};
 
 use super::nodes::unavailable;
 use super::reader::Reader;
-use super::visibility::foreign_transaction;
+use super::visibility::{foreign_transaction, parse};
 use crate::reply::problem;
 
 /// The receipt route answers this id with the newest certificate, and with no transaction.
@@ -20,16 +20,21 @@ pub(super) async fn require(
     bytes: &[u8],
     is_receipt: bool,
 ) -> Result<(), Problem> {
-    if reader.visibility.caller.hosted_member().is_some() {
-        if is_receipt && id.0.as_bytes() == MEMBERSHIP_PROOF {
-            return Ok(());
-        }
+    let is_hosted = reader.visibility.caller.hosted_member().is_some();
+    let has_part = reader.visibility.part.is_some();
+    if is_receipt && id.0.as_bytes() == MEMBERSHIP_PROOF {
+        return if is_hosted { Ok(()) } else { reader.visibility.require_receipt(bytes).await };
+    }
+    if is_hosted || has_part {
         // Only the JSON names the sender.
         let answer = reader.fetch_transaction(&id.to_string()).await?;
         if answer.status != StatusCode::OK {
             return Err(unavailable("no node names the transaction's sender"));
         }
-        reader.visibility.transaction(&answer.body).await?.ok_or_else(foreign_transaction)?;
+        let visible = reader.visibility.transaction(&answer.body).await?.ok_or_else(foreign_transaction)?;
+        if has_part {
+            return parse(&visible)?.get("redacted").map_or(Ok(()), |_| Err(foreign_transaction()));
+        }
     }
     if is_receipt {
         reader.visibility.require_receipt(bytes).await

@@ -12,7 +12,7 @@ use base64ct::{Base64, Encoding as _};
 use quipu_client::protocol::{Consistency, Rejection};
 use quipu_client::rules::RulesError;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 use quipu_node::server::{BodyFormat, CurrentAccess, Problem, ProblemType, RequestIds, WRONG_MEDIA_TYPE, body_format};
 use serde::Deserialize;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::reader::Reader;
 use super::target::Target;
-use super::visibility::{Visibility, parse};
+use super::visibility::{Visibility, operation_of, parse};
 use crate::auth::{Caller, FORBIDDEN};
 use crate::member::Member;
 use crate::reply::{PLAIN_VALUE, refused, unavailable};
@@ -89,8 +89,7 @@ impl Relayed {
             line.set_target("id", id.to_string());
             operations.iter().for_each(|operation| line.add_key(operation.namespace().as_str(), operation.key()));
         });
-        let keys = Vec::from_iter(operations.iter().map(|it| (it.namespace(), it.key(), it.writes())));
-        hosted::require_scope(&self.connection, &self.caller, keys).await?;
+        self.require_scope(operations).await?;
         if !self.is_sender(&body.sender).await? {
             // A rotation must not turn an applied write into a refusal.
             let answer = self.reader.fetch_transaction(&id.to_string()).await?;
@@ -146,7 +145,7 @@ impl Relayed {
         let invalid = || Problem::invalid("give 'sender', and 'operations' that each have a 'namespace' and a 'key'");
         let sender =
             request.get("sender").and_then(Value::as_str).and_then(|key| key.parse().ok()).ok_or_else(invalid)?;
-        self.require_scope(&keys_in(&request, "operations").ok_or_else(invalid)?).await?;
+        self.require_scope(&operations_in(&request, "operations").ok_or_else(invalid)?).await?;
         let gateway = self.reader.gateway.clone();
         let connection = Arc::clone(&self.connection);
         // A trial reads the state, so it is refused as soon as a read would be.
@@ -167,16 +166,14 @@ impl Relayed {
         let mut answer = self.reader.nodes.fetch(&self.reader.target, &mut self.reader.memory).await?;
         let mut view = parse(&answer.body)?;
         if answer.status == StatusCode::OK {
-            let reads = keys_in(&view, "reads").ok_or_else(|| unavailable("a node's answer lists no reads"))?;
-            // The answer has no name, because a second read can depend on the value of the first.
-            for read in reads.chunks(1) {
-                match self.require_scope(read).await {
-                    Err(problem) if problem.status() == StatusCode::FORBIDDEN => return Err(self.foreign_read(read)),
-                    checked => checked?,
+            let reads = operations_in(&view, "reads").ok_or_else(|| unavailable("a node's answer lists no reads"))?;
+            for read in &reads {
+                if !scope::is_allowed(self.require_scope(std::slice::from_ref(read)).await)? {
+                    return Err(scope::foreign_read(&self.caller, Some(read)));
                 }
             }
         } else if answer.field("code") == "read_on_other_shard" {
-            return Err(self.foreign_read(&[]));
+            return Err(scope::foreign_read(&self.caller, None));
         } else if let Some(detail) = view.get_mut("detail") {
             *detail = "a node has refused the trial".into();
             answer.body = view.to_string().into_bytes();
@@ -184,9 +181,8 @@ impl Relayed {
         answer.into_response(self.reader.memory)
     }
 
-    async fn require_scope(&self, keys: &[NamedKey]) -> Result<(), Problem> {
-        let keys = Vec::from_iter(keys.iter().map(|(namespace, key, writes)| (namespace, key.as_slice(), *writes)));
-        hosted::require_scope(&self.connection, &self.caller, keys).await
+    async fn require_scope(&self, operations: &[Operation]) -> Result<(), Problem> {
+        hosted::require_scope(&self.connection, &self.caller, operations).await
     }
 
     async fn is_sender(&self, sender: &PublicKey) -> Result<bool, Problem> {
@@ -196,27 +192,9 @@ impl Relayed {
     fn wrong_sender(&self) -> Problem {
         Problem::new(WRONG_SENDER, format!("the sender is not the key in force of the member '{}'", self.name))
     }
-
-    fn foreign_read(&self, keys: &[NamedKey]) -> Problem {
-        let key =
-            String::from_iter(keys.iter().map(|(namespace, key, _)| format!("{namespace}/{}", key.escape_ascii())));
-        tracing::info!(caller = self.caller.id(), key, "a rule reads a key that a hosted member may not");
-        Problem::new(FORBIDDEN, "a rule reads a key that this token may not; the gateway's log names it")
-    }
 }
 
-/// A namespace, a key in it, and whether it is written.
-type NamedKey = (Namespace, Vec<u8>, bool);
-
-/// The keys of the operations or the reads in the list `field`.
-fn keys_in(object: &Value, field: &str) -> Option<Vec<NamedKey>> {
-    let key = |item: &Value| {
-        let key = match item.get("key")? {
-            Value::String(text) => text.clone().into_bytes(),
-            other => hex::decode(other.get("hex")?.as_str()?).ok()?,
-        };
-        let writes = item.get("kind").is_some_and(|kind| kind != "require");
-        Some((Namespace::new(item.get("namespace")?.as_str()?).ok()?, key, writes))
-    };
-    object.get(field)?.as_array()?.iter().map(key).collect()
+/// The operations or the reads in the list `field`.
+fn operations_in(object: &Value, field: &str) -> Option<Vec<Operation>> {
+    object.get(field)?.as_array()?.iter().map(operation_of).collect()
 }

@@ -95,7 +95,7 @@ pub(super) async fn serve(
         return answer.into_response(history.reader.memory);
     }
     let network = history.reader.nodes.network;
-    let page = parse(&history.reader.visibility.listing(&answer.body).await?)?;
+    let page = parse(&history.reader.visibility.history(&answer.body).await?)?;
     history.note_warning(&page);
     history.respond(page, network)
 }
@@ -184,7 +184,7 @@ impl History<'_> {
             *room = room.saturating_sub(answer.body.len());
             let page = parse(&answer.body).ok().filter(|_| *room > 0)?;
             // What the caller may see depends on the shard, and does not include the records that show a move.
-            let mut visible = parse(&self.reader.visibility.listing(&answer.body).await.ok()?).ok()?;
+            let mut visible = parse(&self.reader.visibility.history(&answer.body).await.ok()?).ok()?;
             let visible = std::mem::take(visible.get_mut("entries")?.as_array_mut()?);
             self.note_warning(&page);
             let namespace = self.shards.namespace();

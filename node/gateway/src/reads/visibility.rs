@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::receipt::Receipt;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::operations_json;
@@ -19,11 +18,17 @@ use super::nodes::unavailable;
 use crate::auth::{Caller, FORBIDDEN};
 use crate::config::Access;
 use crate::member::Member;
+use crate::own_part::{OwnPart, Relation};
 use crate::scope;
+
+/// How many operations a history entry lists.
+const MAX_OUTLINES: usize = 20;
 
 pub(super) struct Visibility {
     pub(super) caller: Caller,
     pub(super) member: Arc<Member>,
+    /// Set before the read, if the caller has an own part.
+    pub(super) part: Option<OwnPart>,
     /// On another shard, the namespaces that it shares with the gateway's ledger. A grant does not cover its other
     /// namespaces, even if they have the same name.
     shared: Option<Vec<Namespace>>,
@@ -31,11 +36,15 @@ pub(super) struct Visibility {
 
 impl Visibility {
     pub(super) const fn new(caller: Caller, member: Arc<Member>) -> Self {
-        Self { caller, member, shared: None }
+        Self { caller, member, part: None, shared: None }
     }
 
     pub(super) fn confine_to(&mut self, shared: Option<Vec<Namespace>>) {
         self.shared = shared;
+    }
+
+    pub(super) const fn is_on_other_shard(&self) -> bool {
+        self.shared.is_some()
     }
 
     fn is_unlimited(&self) -> bool {
@@ -51,10 +60,31 @@ impl Visibility {
 
     /// Fails only if the ledger had to be asked, and did not answer.
     pub(super) async fn includes(&self, namespace: &Namespace) -> Result<bool, Problem> {
-        match self.require(namespace).await {
-            Err(problem) if problem.status() == StatusCode::FORBIDDEN => Ok(false),
-            verdict => verdict.map(|()| true),
+        scope::is_allowed(self.require(namespace).await)
+    }
+
+    /// What an operation in JSON is to a caller that has the own `part`.
+    async fn relation(&self, part: &OwnPart, operation: &Value) -> Result<Relation, Problem> {
+        match operation_of(operation) {
+            Some(it) if self.shared.as_ref().is_none_or(|shared| shared.contains(it.namespace())) => {
+                part.relation(&it).await
+            }
+            _ => Ok(Relation::Foreign),
         }
+    }
+
+    /// The indexes of the foreign operations of a transaction or a history entry, and whether it writes something own.
+    async fn foreign_operations(&self, part: &OwnPart, json: &Value) -> Result<(Vec<usize>, bool), Problem> {
+        let mut foreign = Vec::new();
+        let mut writes_own = false;
+        for (index, operation) in operations(json).enumerate() {
+            match self.relation(part, operation).await? {
+                Relation::Foreign => foreign.push(index),
+                Relation::Own => writes_own |= is_write(operation),
+                Relation::Common => {}
+            }
+        }
+        Ok((foreign, writes_own))
     }
 
     pub(super) async fn require_receipt(&self, bytes: &[u8]) -> Result<(), Problem> {
@@ -77,11 +107,27 @@ impl Visibility {
     }
 
     /// The JSON without the items of other namespaces.
-    pub(super) async fn listing(&self, json: &[u8]) -> Result<Vec<u8>, Problem> {
-        Ok(match self.without_hidden(json).await? {
+    /// `also` are further namespaces to keep, if the JSON has only their names and settings.
+    pub(super) async fn listing(&self, json: &[u8], also: &[String]) -> Result<Vec<u8>, Problem> {
+        Ok(match self.without_hidden(json, also).await? {
             Some(listing) => listing.to_string().into_bytes(),
             None => json.to_vec(),
         })
+    }
+
+    /// A page of a history, whose entries list only the operations that the caller may see.
+    pub(super) async fn history(&self, json: &[u8]) -> Result<Vec<u8>, Problem> {
+        let Some(part) = &self.part else { return self.listing(json, &[]).await };
+        let mut page = parse(json)?;
+        for entry in page.get_mut("entries").and_then(Value::as_array_mut).into_iter().flatten() {
+            let (foreign, _) = self.foreign_operations(part, entry).await?;
+            if let Some(visible) = remove_operations(entry, &foreign) {
+                let count = visible.len().to_string();
+                visible.truncate(MAX_OUTLINES);
+                entry.as_object_mut().map(|fields| fields.insert("operation_count".to_owned(), count.into()));
+            }
+        }
+        Ok(page.to_string().into_bytes())
     }
 
     /// The JSON of a transaction as the caller may see it. `None` if it uses none of the caller's namespaces.
@@ -89,39 +135,49 @@ impl Visibility {
     /// A hosted member sees another's only if it has written there. Otherwise a rule that reads a shared catalogue would
     /// show who has delivered which product.
     pub(super) async fn transaction(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        if let Some(part) = &self.part {
+            return self.own_transaction(part, json).await;
+        }
         let redacted = self.redacted(json).await?;
         let Some((name, json)) = self.caller.hosted_member().zip(redacted.as_deref()) else { return Ok(redacted) };
         let transaction = parse(json)?;
-        let is = |field, value: &str| transaction.get(field).is_some_and(|it| it == value);
-        let mut operations = transaction.get("operations").and_then(Value::as_array).into_iter().flatten();
-        let has_written =
-            is("status", "applied") && operations.any(|it| it.get("kind").is_some_and(|it| it != "require"));
-        Ok(redacted.filter(|_| has_written || is("member", name)))
+        Ok(redacted.filter(|_| concerns(&transaction, name, operations(&transaction).any(is_write))))
+    }
+
+    /// Like [`Self::transaction`], but each operation is judged alone. Conditions do not make a transaction visible, or
+    /// the guards would show every payment.
+    async fn own_transaction(&self, part: &OwnPart, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let unmarked = self.without_marker(json)?;
+        let json = unmarked.as_deref().unwrap_or(json);
+        let mut transaction = parse(json)?;
+        let (foreign, writes_own) = self.foreign_operations(part, &transaction).await?;
+        if !concerns(&transaction, part.name(), writes_own) {
+            return Ok(None);
+        }
+        if foreign.is_empty() {
+            return Ok(Some(json.to_vec()));
+        }
+        remove_operations(&mut transaction, &foreign);
+        renumber_instructions(&mut transaction, &foreign);
+        // A step is in the system namespace, so it is always foreign, with all that it carries.
+        let is_step = transaction.get("step").is_some();
+        if let Some(instructions) = transaction.get_mut("instructions").and_then(Value::as_array_mut) {
+            instructions.retain(|it| !is_step && it.get("operation").is_some_and(Value::is_string));
+        }
+        if let Some(fields) = transaction.as_object_mut() {
+            fields.retain(|name, _| !matches!(name.as_str(), "step" | "set_rules"));
+        }
+        Ok(mark_redacted(transaction))
     }
 
     async fn redacted(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
         let unmarked = self.without_marker(json)?;
         let json = unmarked.as_deref().unwrap_or(json);
-        let Some(mut transaction) = self.without_hidden(json).await? else {
+        let Some(transaction) = self.without_hidden(json, &[]).await? else {
             return Ok(Some(json.to_vec()));
         };
         let is_visible = transaction.pointer("/operations/0").is_some();
-        let mut operations = transaction.get("operations").and_then(Value::as_array).into_iter().flatten();
-        let only_reads = operations.all(|operation| operation.get("kind").is_none_or(|kind| kind == "require"));
-        let Some(fields) = transaction.as_object_mut().filter(|_| is_visible) else {
-            return Ok(None);
-        };
-        // The memo describes the writes, and the sender may not even know that a rule reads the caller's namespace.
-        if only_reads {
-            fields.insert("memo".to_owned(), "".into());
-        }
-        // The cause of a failure may describe another namespace.
-        fields.retain(|name, _| !matches!(name.as_str(), "detail" | "detail_message" | "rule"));
-        fields.insert("failed_operation".to_owned(), Value::Null);
-        // With the nonce, a guess at the hidden operations could be checked against the id.
-        fields.insert("nonce".to_owned(), "".into());
-        fields.insert("redacted".to_owned(), true.into());
-        Ok(Some(transaction.to_string().into_bytes()))
+        Ok(mark_redacted(transaction).filter(|_| is_visible))
     }
 
     /// The JSON of a transaction without the gateway's marker. `None` if there is nothing to remove.
@@ -163,13 +219,14 @@ impl Visibility {
     }
 
     /// `None` if there is nothing to remove.
-    async fn without_hidden(&self, json: &[u8]) -> Result<Option<Value>, Problem> {
+    async fn without_hidden(&self, json: &[u8], also: &[String]) -> Result<Option<Value>, Problem> {
         if self.is_unlimited() {
             return Ok(None);
         }
         let mut value = parse(json)?;
-        let hidden = self.hidden_among(namespaces_in(&mut value)).await?;
-        let operations = value.get("operations").and_then(Value::as_array).into_iter().flatten().enumerate();
+        let mut hidden = self.hidden_among(namespaces_in(&mut value)).await?;
+        hidden.retain(|name| !also.contains(name));
+        let operations = operations(&value).enumerate();
         let is_hidden = |operation| namespace_of(operation, "operations").is_some_and(|name| hidden.contains(name));
         let removed = Vec::from_iter(operations.filter(|(_, operation)| is_hidden(operation)).map(|(index, _)| index));
         retain(&mut value, "", &mut |name| !hidden.contains(name));
@@ -187,6 +244,60 @@ impl Visibility {
         }
         Ok(hidden)
     }
+}
+
+fn operations(json: &Value) -> impl Iterator<Item = &Value> {
+    json.get("operations").and_then(Value::as_array).into_iter().flatten()
+}
+
+fn is_write(operation: &Value) -> bool {
+    operation.get("kind").is_some_and(|kind| kind != "require")
+}
+
+/// An operation in JSON, as far as scopes need it: a missing value is empty, and every condition is `present`.
+pub(super) fn operation_of(json: &Value) -> Option<Operation> {
+    let bytes = |field| match json.get(field)? {
+        Value::String(text) => Some(text.clone().into_bytes()),
+        other => hex::decode(other.get("hex")?.as_str()?).ok(),
+    };
+    let namespace = Namespace::new(json.get("namespace")?.as_str()?).ok()?;
+    let key = bytes("key")?;
+    Some(match json.get("kind").and_then(Value::as_str) {
+        _ if !is_write(json) => Operation::Require { namespace, key, condition: Condition::Present },
+        Some("delete") => Operation::Delete { namespace, key },
+        _ => Operation::Put { namespace, key, value: bytes("value").unwrap_or_default() },
+    })
+}
+
+/// Whether the member `name` has sent the transaction, or it was applied and writes in that member's scope.
+fn concerns(transaction: &Value, name: &str, writes_in_scope: bool) -> bool {
+    let is = |field, value: &str| transaction.get(field).is_some_and(|it| it == value);
+    is("member", name) || (writes_in_scope && is("status", "applied"))
+}
+
+/// Removes the operations at the ascending `indexes`, and returns the others.
+fn remove_operations<'a>(json: &'a mut Value, indexes: &[usize]) -> Option<&'a mut Vec<Value>> {
+    let operations = json.get_mut("operations")?.as_array_mut()?;
+    let mut positions = 0..;
+    operations.retain(|_| positions.next().is_some_and(|index| indexes.binary_search(&index).is_err()));
+    Some(operations)
+}
+
+/// The JSON of a transaction that has lost operations, without the fields that would tell of them.
+fn mark_redacted(mut transaction: Value) -> Option<Vec<u8>> {
+    let only_reads = !operations(&transaction).any(is_write);
+    let fields = transaction.as_object_mut()?;
+    // The memo describes the writes, and the sender may not even know that a rule reads the caller's namespace.
+    if only_reads {
+        fields.insert("memo".to_owned(), "".into());
+    }
+    // The cause of a failure may describe another namespace.
+    fields.retain(|name, _| !matches!(name.as_str(), "detail" | "detail_message" | "rule"));
+    fields.insert("failed_operation".to_owned(), Value::Null);
+    // With the nonce, a guess at the hidden operations could be checked against the id.
+    fields.insert("nonce".to_owned(), "".into());
+    fields.insert("redacted".to_owned(), true.into());
+    Some(transaction.to_string().into_bytes())
 }
 
 /// What an operation's index becomes without the operations at `removed`. `None` if it is among them. A marker need not

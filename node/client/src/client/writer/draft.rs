@@ -102,15 +102,11 @@ impl Writer {
     /// [`SendError::Claims`].
     pub async fn draft(&self, operations: &[Operation]) -> Result<Draft, SendError> {
         let started = Instant::now();
-        let sender = self.key.public();
-        let ((), claimed, mut reads) = tokio::join!(
-            self.refresh_expiry(),
-            self.claim(operations),
-            self.client.declare_reads_with_memo(sender, operations, &self.memo, self.timeout)
-        );
+        let ((), claimed, mut reads) =
+            tokio::join!(self.refresh_expiry(), self.claim(operations), self.reads(operations));
         let Claimed { operations, added } = claimed?;
         if added > 0 {
-            reads = Box::pin(self.client.declare_reads_with_memo(sender, &operations, &self.memo, self.timeout)).await;
+            reads = Box::pin(self.reads(&operations)).await;
         }
         let undeclarable = reads.as_ref().err().cloned();
         let mut draft = Draft::declared(operations, reads.unwrap_or_default());
@@ -119,6 +115,13 @@ impl Writer {
         draft.lookups = Some(started.elapsed());
         draft.retries.claims = self.adds_claims;
         Ok(draft)
+    }
+
+    async fn reads(&self, operations: &[Operation]) -> Result<Vec<Operation>, RulesError> {
+        if !self.declares_reads {
+            return Ok(Vec::new());
+        }
+        self.client.declare_reads_with_memo(self.key.public(), operations, &self.memo, self.timeout).await
     }
 
     async fn claim(&self, operations: &[Operation]) -> Result<Claimed, ClaimError> {

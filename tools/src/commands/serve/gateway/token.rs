@@ -32,8 +32,11 @@ pub(crate) enum TokenCommand {
         #[arg(long, value_name = "NAME", conflicts_with = "private")]
         member: Option<String>,
         /// The namespaces that the caller may use, separated by commas, or '*' for all.
-        #[arg(long, value_name = "NAME", required = true, value_delimiter = ',')]
+        #[arg(long, value_name = "NAME", required_unless_present = "own", value_delimiter = ',')]
         namespace: Vec<String>,
+        /// The namespaces in which the caller may use only its member's own keys and accounts, separated by commas.
+        #[arg(long, value_name = "NAME", value_delimiter = ',')]
+        own: Vec<String>,
         /// What the caller may do. Write access includes reading.
         #[arg(long, value_parser = PossibleValuesParser::new(["read", "write"]).map(|text| read_access(&text)))]
         access: Access,
@@ -105,6 +108,7 @@ impl TokenCommand {
                 key,
                 member,
                 namespace,
+                own,
                 access,
                 private,
                 requests_per_second,
@@ -115,9 +119,10 @@ impl TokenCommand {
                 grant.private = private;
                 grant.requests_per_second = requests_per_second;
                 grant.member = member;
+                grant.own = own;
                 grant.bytes_per_day = bytes_per_day;
                 let token = file.add_token(&name, grant.clone())?;
-                if grant.member.is_some() || grant.bytes_per_day.is_some() {
+                if grant.member.is_some() || grant.bytes_per_day.is_some() || !grant.own.is_empty() {
                     output.warn(
                         "a gateway of release 0.5 or earlier cannot read this file any more, and so ignores later \
                          revocations; upgrade it first",
@@ -149,7 +154,9 @@ fn list(entries: &[(String, Grant)], output: Output) -> Result<(), CliError> {
         let key = grant.member.as_ref().map_or(key.clone(), |name| format!("{key}, hosting {}", name.escape_debug()));
         let private = grant.private.map(|access| format!(",private:{access}"));
         let access = format!("{}{}", grant.access, private.unwrap_or_default());
-        text.add_row([name, &access, &grant.namespaces.join(","), &key]);
+        let own = grant.own.iter().map(|namespace| format!("own:{namespace}"));
+        let namespaces = Vec::from_iter(grant.namespaces.iter().cloned().chain(own)).join(",");
+        text.add_row([name, &access, &namespaces, &key]);
         tokens.push(TokenView { name, grant: Some(grant), token: None });
     }
     output.data(&to_json(ListView { tokens }), text.trim_fmt())
