@@ -15,6 +15,7 @@ mod busy;
 mod cli;
 mod clients;
 mod differential;
+mod hosted;
 mod level_6;
 mod level_8;
 mod levels;

@@ -284,6 +284,13 @@ test("a later member is named only by a sender proof", async () => {
   assert.equal(misplaced, "no: The file with the sender’s name does not fit");
 });
 
+test("the receipt and the sender proof from a gateway name a hosted member", async () => {
+  const file = (name) => join(process.env.QUIPU_HOSTING_DIR, name);
+  await open(file("genesis.toml"));
+  await check({ receipt: file("hosted.receipt"), sender: file("hosted.receipt.sender") });
+  assert.match(await fact("Sent by"), /^“farm-a” of the organisation “development”$/);
+});
+
 /** The verdicts on the fixtures' files, by name. Those of other names are `open`. */
 const FIXTURE_VERDICTS = {
   "yes: This payment was made": /^(payment|draw|order|refund|takeover)\.receipt/,

@@ -3,9 +3,10 @@
 mod access_log;
 mod auth;
 mod examples;
-mod hosted;
+pub(crate) mod hosted;
 pub(crate) mod once;
 mod openapi;
+mod own_part;
 mod private;
 mod reads;
 mod released_requests;

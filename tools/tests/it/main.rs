@@ -49,6 +49,7 @@ mod explorer;
 mod export;
 mod gateway;
 mod governance;
+mod hosted_role;
 mod import;
 mod key_exchange;
 mod key_files;

@@ -16,10 +16,13 @@ fn a_browser_without_a_network_confirms_only_what_was_recorded() {
     let _writes = quipu_testkit::beside_writes();
     let network = Network::created(1);
     network.ok("network up --detach --witnesses 1");
+    let hosting = Network::up(1);
+    crate::gateway::hosted::save_receipt(&hosting, "hosted.receipt");
     let variables = [
         ("QUIPU_CHROMIUM", chromium.as_path()),
         ("QUIPU_CLI", Path::new(quipu_testkit::cli_program())),
         ("QUIPU_DIR", network.dir()),
+        ("QUIPU_HOSTING_DIR", hosting.dir()),
     ];
     web::run("tests/explorer", &["node", "--test", "receipt-page.js"], &variables);
 }

@@ -97,7 +97,8 @@ fn run_all(kind: Kind) {
     let scenarios = Scenario::all(kind);
     let mut runs = Vec::new();
     for scenario in &scenarios {
-        for surface in SURFACES.into_iter().filter(|surface| runners.contains_key(surface)) {
+        let is_run = |surface: &&str| kind != Kind::Hosted || matches!(*surface, "python" | "typescript");
+        for surface in SURFACES.into_iter().filter(|surface| runners.contains_key(surface)).filter(is_run) {
             runs.push(Run::new(scenario, surface, &ledger, runs.len()));
         }
     }
@@ -122,4 +123,9 @@ fn every_surface_agrees_on_a_pruned_ledger() {
 #[test]
 fn every_surface_agrees_on_shards_after_a_move() {
     run_all(Kind::Sharded);
+}
+
+#[test]
+fn the_clients_of_hosted_members_agree_with_the_other_surfaces() {
+    run_all(Kind::Hosted);
 }

@@ -56,8 +56,13 @@ async function cached(names, create) {
 
 /** @param {Json} step */
 function clientOf(step) {
-  const key = () => quipu.readKey(readFileSync(`${step.as}.key`, "utf8"));
-  return cached([step.as], () => quipu.Client.fromFolder(String(process.argv[2]), { key: key() }));
+  const [folder, gateway] = process.argv.slice(2);
+  return cached([step.as], async () => {
+    const key = quipu.readKey(readFileSync(`${step.as}.key`, "utf8"));
+    if (gateway === undefined) return quipu.Client.fromFolder(String(folder), { key });
+    const token = readFileSync(`${step.as}.token`, "utf8");
+    return new quipu.Client(gateway, { key, token, genesis: readFileSync("genesis.toml", "utf8") });
+  });
 }
 
 /** @param {Json} step */

@@ -1,7 +1,8 @@
-"""Runs the steps of scenarios with the Python client: `runner.py NETWORK_DIR`.
+"""Runs the steps of scenarios with the Python client: `runner.py NETWORK_DIR [GATEWAY_URL]`.
 
 Each line of the input is one step in JSON, and gets one line with its result or its error. The key of the member NAME
 is `NAME.key` in the working directory. The runner only translates; the expected values are in the scenarios.
+With a gateway, the members are hosted, and have their tokens in `NAME.token`.
 """
 
 import json
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from datetime import datetime
 from functools import cache
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import quipu
@@ -38,7 +40,10 @@ class Warnings(logging.Handler):
 
 @cache
 def client_of(member: str) -> quipu.Client:
-    return quipu.Client.from_folder(sys.argv[1], key=quipu.read_key(f"{member}.key"))
+    key = quipu.read_key(f"{member}.key")
+    if len(sys.argv) > 2:
+        return quipu.Client(sys.argv[2], key=key, token=Path(f"{member}.token").read_text(), genesis="genesis.toml")
+    return quipu.Client.from_folder(sys.argv[1], key=key)
 
 
 @cache

@@ -38,14 +38,15 @@ pub(crate) const LATEST: Release = Release {
 };
 
 /// Tests of what is promised only between release 0.5 and today's programs.
-const ONLY_FROM_0_5: &str = "released::busy::";
+const ONLY_FROM_0_5: [&str; 2] = ["released::busy::", "released::hosted::"];
 
 pub(crate) const ALL: [Release; 5] = [
     Release {
         commit: "cee339a",
         store_format: 3,
         skipped_tests: &[
-            ONLY_FROM_0_5,
+            ONLY_FROM_0_5[0],
+            ONLY_FROM_0_5[1],
             "released::rollback::nodes_go_back_in_place",
             "released::bft::a_released_ledger_",
             "released::bft::the_released_services_",
@@ -63,7 +64,8 @@ pub(crate) const ALL: [Release; 5] = [
         // These need a release that does not know protocol levels, one of level 5 with its services, level 7, or
         // today's store formats.
         skipped_tests: &[
-            ONLY_FROM_0_5,
+            ONLY_FROM_0_5[0],
+            ONLY_FROM_0_5[1],
             "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
@@ -80,7 +82,8 @@ pub(crate) const ALL: [Release; 5] = [
         // These need a release that lacks protocol level 4, or one that has BFT and level 7. Only releases from
         // 0.4 on are promised to open today's stores.
         skipped_tests: &[
-            ONLY_FROM_0_5,
+            ONLY_FROM_0_5[0],
+            ONLY_FROM_0_5[1],
             "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
@@ -95,7 +98,8 @@ pub(crate) const ALL: [Release; 5] = [
         store_format: 5,
         // These need a release that lacks protocol level 4, level 6 or BFT.
         skipped_tests: &[
-            ONLY_FROM_0_5,
+            ONLY_FROM_0_5[0],
+            ONLY_FROM_0_5[1],
             "released::levels::",
             "released::system::",
             "released::linked::the_released_cli_",

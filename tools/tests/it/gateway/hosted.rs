@@ -1,11 +1,12 @@
 //! Hosted members, which sign for themselves and reach the ledger only through a gateway.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use quipu_client::plan::parse_operation;
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_testkit::http::{Connection, Response};
 use serde_json::{Value, json};
 
@@ -39,6 +40,31 @@ fn lot(namespace: &str, key: &str) -> Vec<Value> {
     vec![put(namespace, key, r#"{"list": "catalogue", "product": "apples"}"#), require("catalogue", "apples")]
 }
 
+fn sign(network: &Network, key: &str, operations: &[Value]) -> Vec<u8> {
+    let default = Namespace::new("default").unwrap();
+    let parse = |it: &Value| parse_operation(it.clone(), &default).unwrap().operation().unwrap().clone();
+    quipu_client::transport::runtime().unwrap().block_on(async {
+        let ledger = crate::load::ledger(network.dir(), &network.path(key), Duration::from_secs(60));
+        let writer = ledger.writer().with_lifetime(Duration::from_secs(300));
+        writer.sign(operations.iter().map(parse).collect()).unwrap().bytes().to_vec()
+    })
+}
+
+/// Adds the hosted member `farm-a`, and saves what a gateway gives it for a put: `file`, and its sender proof beside it.
+pub(crate) fn save_receipt(network: &Network, file: &str) {
+    network.ok_all(&["key generate farm-a.key", "member add farm-a farm-a.key --role writer --role quipu.hosted"]);
+    let grant = "--key client.key --member farm-a --own default --access write";
+    let added = network.ok(&format!("gateway token add farm-a --dir gw {grant}"));
+    let mut gateway = Gateway::start(network.dir(), &network.path("gw"), &[]);
+    gateway.token = text(&added["token"]);
+    let bytes = sign(network, "farm-a.key", &[put("default", "farm-a/lot", "1")]);
+    let headers = [("Content-Type", "application/octet-stream")];
+    let id = text(&gateway.send("POST", "/v1/transactions?wait=certified", &headers, &bytes).expect(200)["id"]);
+    for (route, suffix) in [("receipt", ""), ("sender", ".sender")] {
+        network.write(&format!("{file}{suffix}"), gateway.get(&format!("/v1/transactions/{id}/{route}")).body);
+    }
+}
+
 impl Market {
     fn start(network: Network) -> Self {
         network.write("rules.toml", RULES);
@@ -54,6 +80,7 @@ impl Market {
             "rules set rules.toml --namespace farm-a",
             "private init --namespace deals --identity our.age",
             "tx put apples 1 --namespace catalogue",
+            "member set-roles farm-a quipu.hosted",
         ]);
         let grant = "--member farm-a --namespace farm-a,catalogue,closed,deals,markers --access write";
         let added = network.ok(&format!("gateway token add farm-a --dir gw --key host.key {grant}"));
@@ -64,13 +91,7 @@ impl Market {
     }
 
     fn sign(&self, key: &str, operations: &[Value]) -> Vec<u8> {
-        let default = Namespace::new("default").unwrap();
-        let parse = |it: &Value| parse_operation(it.clone(), &default).unwrap().operation().unwrap().clone();
-        quipu_client::transport::runtime().unwrap().block_on(async {
-            let ledger = crate::load::ledger(self.network.dir(), &self.network.path(key), Duration::from_secs(60));
-            let writer = ledger.writer().with_lifetime(Duration::from_secs(300));
-            writer.sign(operations.iter().map(parse).collect()).unwrap().bytes().to_vec()
-        })
+        sign(&self.network, key, operations)
     }
 
     fn send(&self, bytes: &[u8]) -> Response {
@@ -229,6 +250,10 @@ fn bytes_per_day_limit_relayed_and_signed_writes() {
     };
     assert_eq!(statuses("relayed --key host.key --member farm-a"), [200, 429]);
     assert_eq!(statuses("signed --key client.key"), [200, 429]);
+    assert_eq!(statuses("unprotected --key host.key --member farm-b"), [403, 429]);
+    let log = market.gateway.log();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("lacks the role quipu.hosted")));
+    assert!(matches!(warnings[..], [only] if only.contains("farm-b")), "{log}");
 }
 
 /// The URL of a server that passes for a node, and answers each submission with a problem, or with nothing if `status` is 0.
@@ -237,17 +262,12 @@ fn failing_node(network: String, status: u16, code: &'static str) -> String {
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten().map(BufReader::new) {
-            let head =
-                Vec::from_iter(stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            stream.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
-            let (status, kind, body) = match length {
-                None => (200, "json", json!({"network": network})),
-                Some(_) if status == 0 => continue,
-                Some(_) => (status, "problem+json", json!({"code": code})),
+            let (status, kind, body) = match read_request(&mut stream) {
+                Some((_, body)) if body.is_empty() => (200, "application/json", json!({"network": network})),
+                Some(_) if status != 0 => (status, "application/problem+json", json!({"code": code})),
+                _ => continue,
             };
-            let head = format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: application/{kind}");
-            write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
+            respond(stream.get_mut(), status, kind, body.to_string().as_bytes());
         }
     });
     url
@@ -273,33 +293,87 @@ fn a_refusal_is_final_only_if_no_node_may_have_taken_the_transaction() {
     }
 }
 
+/// The URL of a proxy for `gateway` that sends no transaction on. It reports each as applied, with the receipt of `other`.
+fn inventing_host(gateway: &Gateway, other: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let address = gateway.address;
+    let bearer = format!("Bearer {}", gateway.token);
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten().map(BufReader::new) {
+            let Some((line, body)) = read_request(&mut stream) else { continue };
+            let line = match line.split('/').nth(3) {
+                _ if line.starts_with("POST /v1/transactions") => format!("GET /v1/transactions/{other}"),
+                Some(id) if line.starts_with("GET /v1/transactions/") => line.replace(&id[..64], &other),
+                _ => line,
+            };
+            let headers = [("Authorization", bearer.as_str()), ("Content-Type", "application/json")];
+            let sent = if line.starts_with("GET") { &[][..] } else { &body };
+            let mut answer = quipu_testkit::http::request(address, &line, &headers, sent).unwrap();
+            if let Ok(transaction) = SignedTransaction::decode(body) {
+                answer.body = answer.text().replace(&other, &transaction.id().to_string()).into();
+            }
+            respond(stream.get_mut(), answer.status, answer.header("content-type").unwrap(), &answer.body);
+        }
+    });
+    url
+}
+
+/// The method and the target of a request, and its body.
+fn read_request(stream: &mut BufReader<TcpStream>) -> Option<(String, Vec<u8>)> {
+    let head = Vec::from_iter(stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
+    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    stream.read_exact(&mut body).ok()?;
+    Some((head.first()?.rsplit_once(' ')?.0.to_owned(), body))
+}
+
+fn respond(stream: &mut TcpStream, status: u16, kind: &str, body: &[u8]) {
+    let length = body.len();
+    let head = format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {length}");
+    stream.write_all(&[head.as_bytes(), b"\r\n\r\n", body].concat()).unwrap();
+}
+
 const PYTHON: &str = r#"
 import sys, quipu
-url, token, folder = sys.argv[1:]
+url, token, folder, liar = sys.argv[1:]
 client = quipu.Client(url, key=quipu.read_key(f"{folder}/farm-a.key"), token=token, genesis=f"{folder}/genesis.toml")
 value = '{"list": "catalogue", "product": "apples"}'
 done = client.submit(quipu.put("python", value, "farm-a"), wait="certified", precheck=True)
 assert done["certified"] and client.get("python", "farm-a")["value"] == value
+
+deceived = quipu.Client(liar, key=client.key, token=token, genesis=f"{folder}/genesis.toml")
+assert deceived.submit(quipu.put("lost", "1", "catalogue"))["status"] == "applied"
+try:
+    deceived.submit(quipu.put("lost", "1", "catalogue"), wait="certified")
+    sys.exit("an invented success has passed")
+except quipu.Error as error:
+    assert "receipt" in str(error), repr(error)
 "#;
 
 const JAVASCRIPT: &str = r#"
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import * as quipu from "./dist/index.js";
-const [url, token, folder] = process.argv.slice(1);
+const [url, token, folder, liar] = process.argv.slice(1);
 const [key, genesis] = ["farm-a.key", "genesis.toml"].map((name) => readFileSync(`${folder}/${name}`, "utf8"));
 const client = new quipu.Client(url, { key: quipu.readKey(key), token, genesis });
 const value = '{"list": "catalogue", "product": "apples"}';
 const done = await client.submit(quipu.put("js", value, "farm-a"), { wait: "certified", precheck: true });
 assert(done.certified);
 assert.equal((await client.get("js", { namespace: "farm-a" })).value, value);
+
+const deceived = new quipu.Client(liar, { key: quipu.readKey(key), token, genesis });
+assert.equal((await deceived.submit(quipu.put("lost", "1", "catalogue"))).status, "applied");
+await assert.rejects(deceived.submit(quipu.put("lost", "1", "catalogue"), { wait: "certified" }), /receipt/);
 "#;
 
 #[test]
-fn both_clients_write_under_a_rule_that_reads_and_verify_their_receipts() {
+fn both_clients_write_under_a_rule_that_reads_and_refuse_an_invented_success() {
     let market = Market::start(Network::up(1));
     let url = market.gateway.url();
-    let arguments = [&url, &market.gateway.token, market.network.dir().to_str().unwrap()];
+    let liar = inventing_host(&market.gateway, market.write_as_rival(&[put("catalogue", "pears", "1")]));
+    let arguments = [&url, &market.gateway.token, market.network.dir().to_str().unwrap(), &liar];
     if python_is_there() {
         web::run("clients/python", &[&["python3", "-B", "-c", PYTHON][..], &arguments].concat(), &[]);
     }

@@ -310,3 +310,20 @@ fn a_peer_follows_an_organisations_own_edit_and_remembers_it_without_a_node() {
     consortium.start("acme-0", ROOMY);
     wait_until("the restarted peer refuses the old key", || is_refused(&client(&consortium, "clerk-bank.key")));
 }
+
+#[test]
+fn a_hosted_member_can_neither_read_the_ring_nor_be_a_peer() {
+    let mut consortium = with_archived_chain();
+    consortium.start("acme-0", ROOMY);
+    consortium.start("bank-0", ROOMY);
+    consortium.wait_for_status("acme-0", |_| true);
+    let hosted = client(&consortium, "clerk-bank.key");
+    hosted.list("").unwrap();
+    consortium.change("member set-roles clerk-bank writer quipu.hosted");
+    wait_until("the ring refuses the key", || {
+        hosted.list("").is_err_and(|it| it.to_string().contains("refuses this key"))
+    });
+    let peer = consortium.running.remove("bank-0").unwrap();
+    assert_eq!(peer.wait_for_exit().code(), Some(1));
+    assert!(peer.log().contains("its member is hosted"));
+}

@@ -13,6 +13,7 @@ use super::command_line::CommandLine;
 use super::http::Http;
 use super::program::Program;
 use super::rust::Rust;
+use crate::gateway::Gateway;
 use crate::run::founding::Founding;
 use crate::run::network::{Network, listed};
 use crate::run::{daemon, text};
@@ -29,12 +30,14 @@ pub(super) enum Kind {
     Pruned,
     /// The namespace `default` is sharded, and the step `age` adds a shard.
     Sharded,
+    /// A plain ledger, on which the Python and TypeScript clients are hosted members behind a gateway.
+    Hosted,
 }
 
 impl Kind {
     pub(super) const fn name(self) -> &'static str {
         match self {
-            Self::Plain => "plain",
+            Self::Plain | Self::Hosted => "plain",
             Self::Pruned => "pruned",
             Self::Sharded => "sharded",
         }
@@ -48,6 +51,8 @@ pub(super) struct TestLedger {
     address: String,
     /// The buckets that [`Self::age`] moves, or all.
     moving: BucketSet,
+    /// The gateway of the hosted members.
+    host: Option<Gateway>,
 }
 
 impl TestLedger {
@@ -89,7 +94,16 @@ impl TestLedger {
         let status = network.ok("network status");
         let node = status.pointer("/shards/0").unwrap_or(&status);
         let address = text(&listed(node)[0]["http"]).replace("http://", "");
-        Self { kind, network, address, moving }
+        let host = (kind == Kind::Hosted).then(|| {
+            // The members lack the role, because the other surfaces connect with their keys.
+            for member in MEMBERS {
+                let rights = format!("--key client.key --member {member} --namespace default,cash --access write");
+                let added = network.ok(&format!("gateway token add {member} --dir host {rights}"));
+                network.write(&format!("{member}.token"), text(&added["token"]));
+            }
+            Gateway::start(network.dir(), &network.path("host"), &[])
+        });
+        Self { kind, network, address, moving, host }
     }
 
     /// The runner of each surface whose programs are installed.
@@ -101,9 +115,12 @@ impl TestLedger {
         runners.insert("node", Box::new(Http::node(&self.address, network.dir(), &first)));
         runners.insert("gateway", Box::new(Http::gateway(network)));
         runners.insert("rust", Box::new(Rust::new(network.dir(), &first)));
-        for (surface, program) in
-            [("python", Program::python(network.dir())), ("typescript", Program::typescript(network.dir()))]
-        {
+        let host = self.host.as_ref().map(Gateway::url);
+        let dir = network.dir();
+        for (surface, program) in [
+            ("python", Program::python(dir, host.as_deref())),
+            ("typescript", Program::typescript(dir, host.as_deref())),
+        ] {
             runners.extend(program.map(|program| (surface, Box::new(program) as Box<dyn Runner>)));
         }
         runners
@@ -125,7 +142,7 @@ impl TestLedger {
 
     pub(super) fn age(&self) {
         match self.kind {
-            Kind::Plain => {}
+            Kind::Plain | Kind::Hosted => {}
             Kind::Sharded => drop(self.network.ok("shard add south --timeout 60s")),
             Kind::Pruned => {
                 self.network.ok("tx put last block --namespace hidden");

@@ -15,23 +15,23 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn python(dir: &Path) -> Option<Self> {
+    pub(super) fn python(dir: &Path, host: Option<&str>) -> Option<Self> {
         let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
         let packages = std::env::var("PYTHONPATH").unwrap_or_default();
         let mut command = quipu_testkit::tool("python3");
         command.arg("-B").env("PYTHONPATH", format!("{}:{packages}", client.display()));
-        python_is_there().then(|| Self::spawn(command, "runner.py", dir))
+        python_is_there().then(|| Self::spawn(command, "runner.py", dir, host))
     }
 
-    pub(super) fn typescript(dir: &Path) -> Option<Self> {
+    pub(super) fn typescript(dir: &Path, host: Option<&str>) -> Option<Self> {
         node_js_is_there("clients/typescript").then(|| {
             compile_client();
-            Self::spawn(quipu_testkit::tool("node"), "runner.mjs", dir)
+            Self::spawn(quipu_testkit::tool("node"), "runner.mjs", dir, host)
         })
     }
 
-    fn spawn(mut command: Command, file: &str, dir: &Path) -> Self {
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios").join(file)).arg(dir);
+    fn spawn(mut command: Command, file: &str, dir: &Path, host: Option<&str>) -> Self {
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios").join(file)).arg(dir).args(host);
         let mut child = command.current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let answers = BufReader::new(child.stdout.take().unwrap());
         Self { child, answers }
