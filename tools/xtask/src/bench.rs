@@ -8,6 +8,7 @@ mod etcd;
 mod failover;
 mod gateway;
 mod host;
+mod hosted;
 mod http;
 mod import;
 mod interleaved;

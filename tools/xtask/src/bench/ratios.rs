@@ -17,7 +17,7 @@ use summary::Turn;
 
 use super::etcd::Etcd;
 use super::testbed::Testbed;
-use super::{HEADLINE, Programs, archive, failover, gateway, host, import, mirror, rules, witness};
+use super::{HEADLINE, Programs, archive, failover, gateway, host, hosted, import, mirror, rules, witness};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::programs::{self, PROGRAMS};
@@ -112,6 +112,10 @@ enum Workload {
     Gateway,
     /// The same with `--idempotency-namespace`. Its baseline is `gateway`.
     GatewayMarkers,
+    /// 1,000 hosted members, of which 200 watch a quiet namespace. Its baseline is `gateway`.
+    GatewayHosted,
+    /// The same, but they watch the namespace of the puts. Its baseline is `gateway-hosted`.
+    GatewayStreams,
     /// `quipu tx import` of an NDJSON file.
     Import,
     /// The time from `kill -9` of the leader until a new put is applied.
@@ -159,6 +163,8 @@ impl Workload {
             Self::GatewayLone => Some((Self::Lone, "client")),
             Self::Gateway => Some((Self::Client, "client")),
             Self::GatewayMarkers => Some((Self::Gateway, "no markers")),
+            Self::GatewayHosted => Some((Self::Gateway, "signed by the gateway")),
+            Self::GatewayStreams => Some((Self::GatewayHosted, "quiet streams")),
             Self::Rules | Self::RulesElsewhere => Some((Self::NoRules, "no rules")),
             _ => None,
         }
@@ -170,6 +176,8 @@ impl Workload {
             Self::GatewayLone => |testbed| gateway::measure(testbed, 1, &[]),
             Self::Gateway => |testbed| gateway::measure(testbed, gateway::CALLERS, &[]),
             Self::GatewayMarkers => gateway::measure_markers,
+            Self::GatewayHosted => |testbed| hosted::measure(testbed, "recalls"),
+            Self::GatewayStreams => |testbed| hosted::measure(testbed, "default"),
             Self::Failover => failover::measure,
             Self::Import => import::measure,
             Self::MirrorSqlite => mirror::measure_sqlite,
