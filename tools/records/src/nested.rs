@@ -1,12 +1,18 @@
 //! Finds the array of records inside JSON objects, for `--records`. It keeps nothing of the values that it skips.
 
+use std::io;
+use std::ops::ControlFlow;
 use std::str::FromStr;
+
+use serde::de::IgnoredAny;
 
 use super::lines::{Lines, is_padding};
 use super::{InputError, quoted};
 
 /// The longest name of a field around the records, in bytes of JSON.
 const MAX_NAME_BYTES: usize = 4096;
+/// How deeply a skipped value may nest. The parser needs memory for each level.
+const MAX_DEPTH: usize = 10_000;
 
 /// The names of the fields that lead to the array, from the outside in. There is at least one.
 #[derive(Clone, Debug)]
@@ -89,7 +95,7 @@ impl Enclosing {
                 (line, other) => return Err(unexpected(line, other, "a colon")),
             }
             if self.path.get(self.depth.saturating_sub(1)) != Some(&name) {
-                return skip_value(lines);
+                return skip_value(lines, &name, line);
             }
             if self.matched >= self.depth {
                 return Err(InputError::at(line, format!("has the field {} twice", quoted(&name))));
@@ -141,24 +147,63 @@ fn next_token(lines: &mut Lines) -> Result<Option<(u64, char)>, InputError> {
     }
 }
 
-/// Skips a value, of which it checks only the brackets and quotes, and returns the character that ends it.
-fn skip_value(lines: &mut Lines) -> Result<Option<(u64, char)>, InputError> {
-    let mut depth = 0_usize;
-    let mut in_string = false;
-    let mut is_escaped = false;
-    while let Some((line, character)) = lines.next_char()? {
+/// Checks and skips the value of the field `name`, which is in `line`. Returns the character that ends it.
+fn skip_value(lines: &mut Lines, name: &str, line: u64) -> Result<Option<(u64, char)>, InputError> {
+    let mut value = SkippedValue { lines, depth: 0, in_string: false, is_escaped: false, end: None };
+    let checked = serde_json::from_reader::<_, IgnoredAny>(&mut value);
+    match value.end.transpose()? {
+        // The caller reports that the file is truncated.
+        Some(None) => Ok(None),
+        Some(end) if checked.is_ok() => Ok(end),
+        _ => Err(InputError::at(line, format!("has a field {} whose value is not JSON", quoted(name)))),
+    }
+}
+
+/// The text of one value, for a parser that must not read beyond it.
+struct SkippedValue<'a> {
+    lines: &'a mut Lines,
+    depth: usize,
+    in_string: bool,
+    is_escaped: bool,
+    /// What follows the value, once that has been read. The character is `None` at the end of the file.
+    end: Option<Result<Option<(u64, char)>, InputError>>,
+}
+
+impl SkippedValue<'_> {
+    /// The next character as one byte. It is only checked, so any letter can stand for those beyond ASCII.
+    fn next_byte(&mut self) -> Result<ControlFlow<Option<(u64, char)>, u8>, InputError> {
+        let Some((line, character)) = self.lines.next_char()? else { return Ok(ControlFlow::Break(None)) };
         match character {
-            _ if is_escaped => is_escaped = false,
-            '\\' => is_escaped = in_string,
-            '"' => in_string = !in_string,
-            _ if in_string => {}
-            ',' | ':' | '}' | ']' if depth == 0 => return Ok(Some((line, character))),
-            '{' | '[' => depth = depth.saturating_add(1),
-            '}' | ']' => depth = depth.saturating_sub(1),
+            _ if self.is_escaped => self.is_escaped = false,
+            '\\' => self.is_escaped = self.in_string,
+            '"' => self.in_string = !self.in_string,
+            _ if self.in_string => {}
+            ',' | ':' | '}' | ']' if self.depth == 0 => return Ok(ControlFlow::Break(Some((line, character)))),
+            '{' | '[' if self.depth == MAX_DEPTH => {
+                return Err(InputError::at(line, format!("has more than {MAX_DEPTH} levels of brackets")));
+            }
+            '{' | '[' => self.depth = self.depth.saturating_add(1),
+            '}' | ']' => self.depth = self.depth.saturating_sub(1),
+            _ if is_padding(character) => return Ok(ControlFlow::Continue(b' ')),
             _ => {}
         }
+        Ok(ControlFlow::Continue(u8::try_from(character).ok().filter(u8::is_ascii).unwrap_or(b'x')))
     }
-    Ok(None)
+}
+
+impl io::Read for SkippedValue<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(first) = buffer.first_mut().filter(|_| self.end.is_none()) else { return Ok(0) };
+        self.end = Some(match self.next_byte() {
+            Ok(ControlFlow::Continue(byte)) => {
+                *first = byte;
+                return Ok(1);
+            }
+            Ok(ControlFlow::Break(end)) => Ok(end),
+            Err(error) => Err(error),
+        });
+        Ok(0)
+    }
 }
 
 fn unexpected(line: u64, character: char, expected: &str) -> InputError {

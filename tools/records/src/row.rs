@@ -146,7 +146,14 @@ impl Row {
         let field = self.fields().find(|(field_name, _)| *field_name == name);
         field.map(|(_, written)| written).ok_or_else(|| {
             let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
-            InputError::at(self.names_line(), text).with_hint(MISSING_FIELD_HINT)
+            let has_inner = matches!(self.content, RowContent::Object(..))
+                && self.fields().any(|(_, written)| written.starts_with(['{', '[']));
+            let inner = if has_inner {
+                "; if the records are in an array inside this object, name it with --records"
+            } else {
+                ""
+            };
+            InputError::at(self.names_line(), text).with_hint(format!("{MISSING_FIELD_HINT}{inner}"))
         })
     }
 
