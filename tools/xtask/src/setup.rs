@@ -10,7 +10,7 @@ pub(crate) mod javascript;
 mod libclang;
 pub(crate) mod local_config;
 mod needs;
-mod python;
+pub(crate) mod python;
 pub(crate) mod rocksdb;
 pub(crate) mod spark;
 mod unity;

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::gateway::{CALLERS, RunningGateway};
 use super::report::field;
 use super::testbed::Testbed;
-use crate::command;
+use crate::{command, setup};
 
 /// The number of members at the usual `--size`.
 const MEMBERS: u64 = 1000;
@@ -62,11 +62,13 @@ fn prepare(testbed: &Testbed<'_>, members: u64) -> anyhow::Result<Vec<u8>> {
     network.run(&["namespace", "add", "recalls", "--writers", "member:client"])?;
     let id = field(&network.run(&["network", "status"])?, "/network");
     let puts = MAX_RATE.saturating_mul(testbed.seconds.into());
-    let packages = std::env::var("PYTHONPATH").unwrap_or_default();
+    let packages = setup::python::environment(&setup::target_directory(testbed.root)?).remove("PYTHONPATH");
+    let packages = packages.or_else(|| std::env::var("PYTHONPATH").ok()).unwrap_or_default();
     let mut python = Command::new("python3");
     python.env("PYTHONPATH", format!("{}:{packages}", testbed.root.join("tools/clients/python").display()));
     python.arg("-B").arg(testbed.root.join("tools/xtask/src/bench/hosted_members.py")).arg(&dir);
-    command::run(python.args([id, members.to_string(), puts.to_string()]))?;
+    command::run(python.args([id, members.to_string(), puts.to_string()]))
+        .context("cannot sign the puts; `cargo xtask setup` installs the Python packages")?;
     network.run(&["member", "add", "--file", &path("members.json"), "--role", "writer", "--role", "quipu.hosted"])?;
     Ok(fs::read(dir.join("puts"))?)
 }

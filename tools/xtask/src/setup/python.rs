@@ -31,7 +31,7 @@ pub(super) fn describe(target: &Path) -> Option<String> {
 }
 
 /// Returns the variables that Python needs to find the packages.
-pub(super) fn environment(target: &Path) -> Environment {
+pub(crate) fn environment(target: &Path) -> Environment {
     let packages = packages(target);
     if probe(None).is_some() || probe(Some(&packages)).is_none() {
         return Environment::new();
