@@ -270,10 +270,14 @@ impl Caller {
 
     /// Resolves when the token has expired or been revoked, or its grant has changed. A stream must end then.
     pub(crate) async fn revoked(self) {
-        let is_unchanged = |identity: Arc<Identity>| identity == self.identity;
-        while self.authenticator.identify(&self.token).await.is_ok_and(is_unchanged) {
+        while self.is_unchanged().await {
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
+    }
+
+    /// Whether the token is still valid, and has the same grant.
+    pub(crate) async fn is_unchanged(&self) -> bool {
+        self.authenticator.identify(&self.token).await.is_ok_and(|identity| identity == self.identity)
     }
 }
 

@@ -68,8 +68,14 @@ fn warn_unless_hosted(connection: &Member, members: &Members, name: &str, key: &
 
 /// The name of the connection's own key among [`members_in_force`].
 pub(crate) async fn name_in_force(connection: &Member, since: Instant) -> Result<Option<String>, Problem> {
-    let key = connection.ledgers.first().signer().public();
-    Ok(members_in_force(connection, since).await?.get(&key).map(|member| member.name.clone()))
+    members_in_force(connection, since).await?;
+    Ok(last_name(connection))
+}
+
+/// The same, as last read.
+pub(crate) fn last_name(connection: &Member) -> Option<String> {
+    let (_, members) = connection.member_list.last.lock().clone()?;
+    members.get(&connection.ledgers.first().signer().public()).map(|member| member.name.clone())
 }
 
 /// Whether `sender` is the key in force of the member `name`.

@@ -23,6 +23,8 @@ use crate::rotation::Rotation;
 
 /// How long reads rely on a layout that may still change.
 const MAX_READ_AGE: Duration = Duration::from_secs(1);
+/// How long a local read waits for a lookup that needs a leader.
+pub(crate) const LOCAL_LOOKUP_WAIT: Duration = Duration::from_millis(100);
 /// The number of layouts at which those of unused namespaces are dropped. Callers can invent names.
 const MAX_LAYOUTS: usize = 4096;
 /// How long a request waits for the member's name, and how long after a failure the next one asks again.
@@ -56,6 +58,11 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
+    /// Whether the namespace was private when its rules were last read.
+    pub(crate) fn was_private(&self) -> Option<bool> {
+        self.privacy.map(|(_, is_private)| is_private)
+    }
+
     fn suffices_for(&self, access: Access) -> bool {
         // A namespace with a companion cannot be sharded.
         let is_final = self.shards.is_some() || matches!(self.policy, Some(Policy::Owned | Policy::Assets));
@@ -112,9 +119,13 @@ impl Member {
         Ok(self.layout(namespace, Access::Read).await?.shards)
     }
 
+    /// The layout as it was last read, at any time.
+    pub(crate) fn last_layout(&self, namespace: &Namespace) -> Option<Layout> {
+        self.layouts.lock().get(namespace).cloned()
+    }
+
     pub(crate) async fn layout(&self, namespace: &Namespace, access: Access) -> Result<Layout, Problem> {
-        let cached = self.layouts.lock().get(namespace).cloned();
-        match cached.filter(|layout| layout.suffices_for(access)) {
+        match self.last_layout(namespace).filter(|layout| layout.suffices_for(access)) {
             Some(layout) => Ok(layout),
             None => Box::pin(self.read_layout(namespace)).await.map_err(|error| reply::problem(&error)),
         }

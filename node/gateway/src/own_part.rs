@@ -9,18 +9,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quipu_client::plan::{DraftAction, Step};
-use quipu_client::protocol::Rejection;
+use quipu_client::protocol::{Consistency, Rejection};
 use quipu_client::rules::RulesError;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Policy};
 use quipu_node::server::Problem;
+use tokio::time::timeout;
 
 pub(crate) use self::classify::{Division, Relation};
 use self::classify::{classify, may_send};
 use crate::auth::{Caller, FORBIDDEN};
 use crate::config::Access;
-use crate::member::Member;
+use crate::member::{LOCAL_LOOKUP_WAIT, Layout, Member};
 use crate::reply::unavailable;
 use crate::write::Write;
 use crate::{hosted, scope};
@@ -34,22 +35,37 @@ pub(crate) struct OwnPart {
     caller: Caller,
     connection: Arc<Member>,
     name: Name,
+    is_local: bool,
 }
 
 impl OwnPart {
     /// `None` if the caller has only whole namespaces. Its key's name is from a read that began after `since`.
     pub(crate) async fn of(caller: &Caller, connection: &Arc<Member>, since: Instant) -> Result<Option<Self>, Problem> {
+        Self::read(caller, connection, since, Consistency::Linearizable).await
+    }
+
+    /// Like [`Self::of`]. A local read must work without a leader, so it relies on what was last known if none answers.
+    pub(crate) async fn read(
+        caller: &Caller,
+        connection: &Arc<Member>,
+        since: Instant,
+        consistency: Consistency,
+    ) -> Result<Option<Self>, Problem> {
         if caller.own().is_empty() {
             return Ok(None);
         }
+        let is_local = consistency == Consistency::Local;
         let name = match caller.hosted_member() {
             Some(name) => name.to_owned(),
-            None => Box::pin(hosted::name_in_force(connection, since)).await?.ok_or(Rejection::UnknownMember)?,
+            None => {
+                let known = is_local.then(|| hosted::last_name(connection)).flatten();
+                let name = or_known(Box::pin(hosted::name_in_force(connection, since)), known.map(Some));
+                name.await?.ok_or(Rejection::UnknownMember)?
+            }
         };
-        // The part of `farm/a` would lie within that of `farm`.
-        let name = Name::new(name).ok().filter(|name| !name.as_str().contains('/'));
+        let name = classify::part_name(name);
         let name = name.ok_or_else(|| forbidden("a member whose name has a slash has no own part".to_owned()))?;
-        Ok(Some(Self { caller: caller.clone(), connection: Arc::clone(connection), name }))
+        Ok(Some(Self { caller: caller.clone(), connection: Arc::clone(connection), name, is_local }))
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -85,7 +101,7 @@ impl OwnPart {
         let parent = scope::parent_of(namespace);
         let parent_policy = match &parent {
             Some((parent, _)) if self.caller.shares(parent) || self.caller.shares(namespace) => {
-                self.connection.layout(parent, Access::Read).await?.policy
+                self.layout(parent).await?.policy
             }
             _ => None,
         };
@@ -100,16 +116,21 @@ impl OwnPart {
         if parent.is_some() || is_markers || namespace.as_str() == SYSTEM_NAMESPACE {
             return Ok(Some(Division::Impossible("holds the records of other namespaces")));
         }
-        let layout = self.connection.layout(namespace, Access::Read).await?;
+        let layout = self.layout(namespace).await?;
+        let is_private = self.connection.is_private(namespace, Instant::now(), MAX_RULES_AGE);
+        let is_private = or_known(is_private, layout.was_private().filter(|_| self.is_local));
         Ok(Some(match layout.policy {
             _ if layout.shards.is_some() => Division::Impossible("is sharded"),
             Some(Policy::Assets) => Division::Instructions,
-            _ if self.connection.is_private(namespace, Instant::now(), MAX_RULES_AGE).await? => {
-                Division::Impossible("is private")
-            }
+            _ if is_private.await? => Division::Impossible("is private"),
             None | Some(Policy::WriteOnce) => Division::Keys,
             Some(_) => Division::Impossible("has the policy `owned`"),
         }))
+    }
+
+    async fn layout(&self, namespace: &Namespace) -> Result<Layout, Problem> {
+        let known = self.is_local.then(|| self.connection.last_layout(namespace)).flatten();
+        or_known(self.connection.layout(namespace, Access::Read), known).await
     }
 
     /// Like [`Self::division`], but fails with 403 if the namespace cannot be divided.
@@ -199,6 +220,14 @@ impl OwnPart {
         write.operations.extend(reads);
         write.has_reads = true;
         Ok(write)
+    }
+}
+
+/// The result of `lookup`, or `known` if there is such an earlier result and the lookup is slow.
+async fn or_known<T>(lookup: impl Future<Output = Result<T, Problem>>, known: Option<T>) -> Result<T, Problem> {
+    match known {
+        Some(known) => timeout(LOCAL_LOOKUP_WAIT, lookup).await.unwrap_or(Ok(known)),
+        None => lookup.await,
     }
 }
 

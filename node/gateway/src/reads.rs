@@ -254,7 +254,7 @@ async fn serve(
     // The check runs beside the read. A failed read waits for it too, because "not found" is an answer.
     let reading = Box::pin(async move {
         let visibility = &mut reader.visibility;
-        visibility.part = OwnPart::of(&visibility.caller, &visibility.member, received_at).await?;
+        visibility.part = OwnPart::read(&visibility.caller, &visibility.member, received_at, consistency).await?;
         read(kind, treatment, reader, namespace, params, uri).await
     });
     let reading = reading.map(Ok::<_, Problem>);
@@ -339,8 +339,8 @@ async fn read(
                 answer.body = visible.ok_or_else(visibility::foreign_transaction)?;
             }
             Kind::History => {
-                if reader.visibility.part.is_some() {
-                    answer.body = Box::pin(own_reads::with_all_operations(&mut reader, &answer.body)).await?;
+                if let Some(part) = reader.visibility.part.clone() {
+                    answer.body = Box::pin(own_reads::with_all_operations(&mut reader, &part, &answer.body)).await?;
                 }
                 answer.body = reader.visibility.history(&answer.body).await?;
             }

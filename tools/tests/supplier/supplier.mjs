@@ -26,5 +26,7 @@ assert.deepEqual(column(await first(9, euro.statement(name)), "id"), ids.split("
 const delivery = JSON.stringify({ order: `${name}/1`, price: 10 });
 const done = await client.submit(quipu.put(`${name}/lot`, delivery, "events"), { wait: "certified", precheck: true });
 assert(done.certified);
-const pay = () => euro.transfer(1n, { payee: "farm", id: "fee", wait: "certified" });
+const pay = () => euro.transfer(1n, { payer: name, payee: "farm", id: "fee", wait: "certified" });
 assert.deepEqual({ ...(await pay()), repeated: true }, await pay());
+await euro.open(`${name}/till`);
+assert.equal((await euro.close(`${name}/till`)).warnings, undefined);

@@ -21,5 +21,7 @@ assert [posting["id"] for posting in euro.statement(name)] == ids.split(",")
 
 delivery = f'{{"order": "{name}/1", "price": 10}}'
 assert client.submit(quipu.put(f"{name}/lot", delivery, "events"), wait="certified", precheck=True)["certified"]
-paid = euro.transfer(1, payee="farm", id="fee", wait="certified")
+paid = euro.transfer(1, payer=name, payee="farm", id="fee", wait="certified")
 assert euro.transfer(1, payee="farm", id="fee", wait="certified") == paid | {"repeated": True}
+euro.open(f"{name}/till")
+assert not euro.close(f"{name}/till").get("warnings")

@@ -55,7 +55,9 @@ impl CallerLimits {
         };
         let nanoseconds = DAY.as_nanos().saturating_mul(bytes.into()).checked_div(limit.get().into());
         let cost = nanoseconds.and_then(|it| it.try_into().ok()).map_or(DAY, Duration::from_nanos);
-        self.bytes.admit(id.to_owned(), cost, DAY.saturating_sub(cost), now).map_err(|wait| refusal(text(), wait))
+        self.bytes
+            .admit(id.to_owned(), cost, DAY.saturating_sub(cost), now)
+            .map_err(|wait| refusal(text() + ", which is more than is left", wait))
     }
 }
 

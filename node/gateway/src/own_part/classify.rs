@@ -26,6 +26,11 @@ pub(crate) enum Relation {
     Foreign,
 }
 
+/// `name`, if its member can have a part. That of `farm/a` would lie within that of `farm`.
+pub(super) fn part_name(name: String) -> Option<Name> {
+    Name::new(name).ok().filter(|name| !name.as_str().contains('/'))
+}
+
 /// The namespace whose policy or rules `operation` requires.
 pub(super) fn described_namespace(operation: &Operation) -> Option<Namespace> {
     let key = operation.key();
@@ -117,6 +122,11 @@ mod tests {
     fn owners() -> impl Strategy<Value = Owner> {
         let names = prop::sample::select(&["farm", "farm-a", "farm-a/x", "farm-ab"][..]).prop_map(name);
         prop_oneof![names.clone().prop_map(Owner::Member), names.prop_map(Owner::Organisation)]
+    }
+
+    #[test]
+    fn a_name_with_a_slash_has_no_part() {
+        assert_eq!(["farm-a", "farm/a"].map(|text| part_name(text.to_owned())), [Some(name("farm-a")), None]);
     }
 
     proptest! {

@@ -90,6 +90,7 @@ impl Relay {
 
     async fn filter(&mut self, events: &str) -> Option<Vec<u8>> {
         let mut output = Vec::new();
+        let mut has_transaction = false;
         for event in events.split_terminator("\n\n") {
             let field = |prefix| event.lines().find_map(|line| line.strip_prefix(prefix));
             let Some(id) = field("id: ") else {
@@ -114,6 +115,7 @@ impl Relay {
             if is_skipped {
                 continue;
             }
+            has_transaction |= name == "transaction" && data.is_some();
             match data {
                 Some(data) => output.extend(format!("event: {name}\nid: {id}\ndata: ").bytes().chain(data)),
                 // An id without data only advances the subscriber's position.
@@ -121,7 +123,8 @@ impl Relay {
             }
             output.extend_from_slice(b"\n\n");
         }
-        Some(output)
+        // The periodic check alone would let through what was written just after a revocation.
+        (!has_transaction || Box::pin(self.reader.visibility.caller.is_unchanged()).await).then_some(output)
     }
 }
 

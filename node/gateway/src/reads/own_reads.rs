@@ -5,6 +5,7 @@
 
 use axum::http::StatusCode;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use quipu_ledger::asset::{InstructionId, decode};
 use quipu_node::api::http::Params;
 use quipu_node::server::Problem;
 use serde_json::Value;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::nodes::unavailable;
 use super::reader::Reader;
 use super::target::Target;
-use super::visibility::parse;
+use super::visibility::{operation_of, parse, remove_values};
 use crate::own_part::{Division, OwnPart};
 
 /// How a route treats a namespace in the caller's `own`.
@@ -113,28 +114,30 @@ pub(super) fn without_issued(json: &[u8]) -> Result<Vec<u8>, Problem> {
     Ok(answer.to_string().into_bytes())
 }
 
-/// A page of a history in which each entry lists all operations, without values. A node lists only the first, which may
-/// all be foreign.
-pub(super) async fn with_all_operations(reader: &mut Reader, json: &[u8]) -> Result<Vec<u8>, Problem> {
+/// A page of a history in which each entry has what is needed to select its visible operations. A node lists only the
+/// first ones, which may all be foreign, and omits the values, which name the accounts of an instruction.
+pub(super) async fn with_all_operations(reader: &mut Reader, part: &OwnPart, json: &[u8]) -> Result<Vec<u8>, Problem> {
     let mut page = parse(json)?;
     for entry in page.get_mut("entries").and_then(Value::as_array_mut).into_iter().flatten() {
         let text = |field| entry.get(field).and_then(Value::as_str).map(str::to_owned);
         let Some((id, count)) = text("id").zip(text("operation_count")) else { continue };
         let Some(listed) = entry.get_mut("operations").and_then(Value::as_array_mut) else { continue };
-        if listed.len().to_string() == count {
+        let mut is_enough = listed.len().to_string() == count;
+        for operation in Vec::from_iter(listed.iter().filter_map(operation_of)) {
+            is_enough &= part.division(operation.namespace()).await? != Some(Division::Instructions);
+        }
+        if is_enough {
             continue;
         }
         let transaction = reader.fetch_transaction(&id).await?;
         let (StatusCode::OK, Value::Array(all)) = (transaction.status, transaction.field("operations")) else {
             return Err(unavailable("no node gives a transaction of this history"));
         };
-        *listed = all.into_iter().map(without_values).collect();
+        // The page must stay small until the caller's operations are selected.
+        let is_needed =
+            |operation: &Value| operation_of(operation).is_some_and(|it| decode::<InstructionId>(it.key()).is_ok());
+        *listed = all;
+        listed.iter_mut().filter(|operation| !is_needed(operation)).for_each(remove_values);
     }
     Ok(page.to_string().into_bytes())
-}
-
-fn without_values(mut operation: Value) -> Value {
-    operation.as_object_mut().map(|fields| fields.remove("value"));
-    operation.pointer_mut("/condition/value").map(Value::take);
-    operation
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::StatusCode;
 use quipu_client::linked::Shards;
@@ -16,11 +15,10 @@ use super::agreement::confirm;
 use super::nodes::{Answer, Nodes, unavailable};
 use super::target::Target;
 use super::visibility::Visibility;
+use crate::member::LOCAL_LOOKUP_WAIT;
 use crate::reply::problem;
 use crate::shares::Place;
 use crate::state::Gateway;
-
-const LOCAL_LOOKUP_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) struct Reader {
     pub(super) gateway: Gateway,

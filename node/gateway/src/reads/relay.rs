@@ -1,23 +1,32 @@
-//! Relays the transactions of hosted members, and their trials of rules, to a node's HTTP API.
+//! Relays the transactions of hosted members, and their trials of rules, to the nodes.
 //!
 //! The gateway sends the signed bytes unchanged, and stores nothing: a transaction takes effect at most once anyway.
+//! Plain writes go over QUIC, which is cheaper and is not subject to a node's limit of HTTP requests for one address. Those
+//! whose answer needs a node's state, such as payments, go to its HTTP API.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, FromRequestParts as _, Request};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use base64ct::{Base64, Encoding as _};
-use quipu_client::protocol::{Consistency, Rejection};
+use quipu_client::ClientError;
+use quipu_client::protocol::{Consistency, Rejection, ResponseBody, TransactionStatus};
 use quipu_client::rules::RulesError;
+use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::asset::instructions_in;
 use quipu_ledger::operation::Operation;
+use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
+use quipu_node::api::http::Params;
+use quipu_node::api::http::view::TransactionResult;
 use quipu_node::server::{BodyFormat, CurrentAccess, Problem, ProblemType, RequestIds, WRONG_MEDIA_TYPE, body_format};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::nodes::Answer;
 use super::reader::Reader;
 use super::target::Target;
 use super::visibility::{Visibility, operation_of, parse};
@@ -31,6 +40,9 @@ use crate::{audit, hosted, lockout, scope};
 const WRONG_SENDER: ProblemType =
     ("unknown_member", StatusCode::FORBIDDEN, "The sender is not the caller's member", "sign with that member's key");
 
+/// The largest and the default `timeout` of a node.
+const MAX_WAIT_SECONDS: u64 = 30;
+
 /// An authenticated request of a hosted member, with its body.
 pub(super) struct Relayed {
     reader: Reader,
@@ -41,6 +53,17 @@ pub(super) struct Relayed {
     format: BodyFormat,
     body: Vec<u8>,
     received_at: Instant,
+    /// See [`quic_timeout`].
+    quic_timeout: Option<Duration>,
+}
+
+/// How long a submission with these parameters waits for its outcome. `None` if only a node's HTTP API can serve them, or
+/// say what is wrong with them.
+fn quic_timeout(mut params: Params) -> Option<Duration> {
+    params.take_choice("wait", &[("committed", ())]).ok()?;
+    let seconds = params.take_parsed("timeout").ok()?.unwrap_or(MAX_WAIT_SECONDS);
+    params.reject_unknown().ok()?;
+    (1..=MAX_WAIT_SECONDS).contains(&seconds).then(|| Duration::from_secs(seconds))
 }
 
 impl FromRequest<Gateway> for Relayed {
@@ -54,6 +77,7 @@ impl FromRequest<Gateway> for Relayed {
             let text = format!("only a caller with `member` signs for itself; {} can use POST /v1/apply", caller.id());
             return Err(Problem::new(FORBIDDEN, text));
         };
+        let quic_timeout = quic_timeout(Params::from_request_parts(&mut parts, gateway).await?);
         let received_at = Instant::now();
         let connection = gateway.member(&caller, received_at).await?;
         let reader = Reader {
@@ -65,7 +89,7 @@ impl FromRequest<Gateway> for Relayed {
             memory,
             _places: gateway.shares.for_read(&caller, false)?,
         };
-        Ok(Self { reader, caller, name, connection, format, body, received_at })
+        Ok(Self { reader, caller, name, connection, format, body, received_at, quic_timeout })
     }
 }
 
@@ -106,18 +130,50 @@ impl Relayed {
             _ => unavailable(error.to_string()),
         })?;
         audit::relayed(self.caller.id(), &self.name, &transaction);
-        let Reader { nodes, mut target, mut memory, .. } = self.reader;
-        target.set_body("application/octet-stream", transaction.bytes().to_vec());
-        match nodes.submit(&target, &mut memory).await? {
-            Some(answer) if ledger.client.nodes_needed(nodes.own_slot(answer.node)) > 1 => {
-                answer.unconfirmed().into_response(memory)
-            }
-            Some(answer) => answer.into_response(memory),
-            None => {
-                let pending = memory.json(&json!({"id": id.to_string(), "status": "pending"}))?;
-                Ok((StatusCode::ACCEPTED, pending).into_response())
-            }
+        let Some(timeout) = self.quic_timeout.filter(|_| instructions_in(operations).is_empty()) else {
+            return self.submit_over_http(&transaction).await;
+        };
+        match Box::pin(ledger.client.offer(&transaction, timeout)).await {
+            Ok(ResponseBody::Executed(status)) => self.outcome(&transaction, &status).await,
+            Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
+            Ok(ResponseBody::Pending) | Err(ClientError::Unresolved { .. }) => self.pending(id),
+            // No node has accepted it.
+            _ => self.submit_over_http(&transaction).await,
         }
+    }
+
+    /// The answer for an executed transaction. Only a node's HTTP API explains a failure, so that gets it once more.
+    async fn outcome(
+        mut self,
+        transaction: &SignedTransaction,
+        status: &TransactionStatus,
+    ) -> Result<Response, Problem> {
+        if status.outcome != Outcome::Applied
+            && let Ok(Some(answer)) = self.post(transaction).await
+            && answer.status == StatusCode::OK
+            && answer.field("status") == "failed"
+        {
+            return answer.into_response(self.reader.memory);
+        }
+        self.reader.memory.json(&TransactionResult::new(status))
+    }
+
+    async fn submit_over_http(mut self, transaction: &SignedTransaction) -> Result<Response, Problem> {
+        let Some(answer) = self.post(transaction).await? else { return self.pending(transaction.id()) };
+        let needed = self.connection.ledgers.first().client.nodes_needed(self.reader.nodes.own_slot(answer.node));
+        let answer = if needed > 1 { answer.unconfirmed() } else { answer };
+        answer.into_response(self.reader.memory)
+    }
+
+    async fn post(&mut self, transaction: &SignedTransaction) -> Result<Option<Answer>, Problem> {
+        let Reader { nodes, target, memory, .. } = &mut self.reader;
+        target.set_body("application/octet-stream", transaction.bytes().to_vec());
+        Box::pin(nodes.submit(target, memory)).await
+    }
+
+    fn pending(self, id: TransactionId) -> Result<Response, Problem> {
+        let pending = self.reader.memory.json(&json!({"id": id.to_string(), "status": "pending"}))?;
+        Ok((StatusCode::ACCEPTED, pending).into_response())
     }
 
     /// The transaction in the body. A node limits the bad signatures from one address, so none may reach it.

@@ -124,6 +124,7 @@ impl Visibility {
             if let Some(visible) = remove_operations(entry, &foreign) {
                 let count = visible.len().to_string();
                 visible.truncate(MAX_OUTLINES);
+                visible.iter_mut().for_each(remove_values);
                 entry.as_object_mut().map(|fields| fields.insert("operation_count".to_owned(), count.into()));
             }
         }
@@ -159,11 +160,10 @@ impl Visibility {
         }
         remove_operations(&mut transaction, &foreign);
         renumber_instructions(&mut transaction, &foreign);
-        // A step is in the system namespace, so it is always foreign, with all that it carries.
-        let is_step = transaction.get("step").is_some();
         if let Some(instructions) = transaction.get_mut("instructions").and_then(Value::as_array_mut) {
-            instructions.retain(|it| !is_step && it.get("operation").is_some_and(Value::is_string));
+            instructions.retain(|it| it.get("operation").is_some_and(Value::is_string));
         }
+        // These describe operations in the system namespace, which are foreign.
         if let Some(fields) = transaction.as_object_mut() {
             fields.retain(|name, _| !matches!(name.as_str(), "step" | "set_rules"));
         }
@@ -283,6 +283,11 @@ fn remove_operations<'a>(json: &'a mut Value, indexes: &[usize]) -> Option<&'a m
     Some(operations)
 }
 
+pub(super) fn remove_values(operation: &mut Value) {
+    operation.as_object_mut().map(|fields| fields.remove("value"));
+    operation.pointer_mut("/condition/value").map(Value::take);
+}
+
 /// The JSON of a transaction that has lost operations, without the fields that would tell of them.
 fn mark_redacted(mut transaction: Value) -> Option<Vec<u8>> {
     let only_reads = !operations(&transaction).any(is_write);
@@ -354,7 +359,7 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, Problem> {
 }
 
 pub(super) fn foreign_transaction() -> Problem {
-    Problem::new(FORBIDDEN, "the transaction uses a namespace that this token may not read")
+    Problem::new(FORBIDDEN, "the transaction has operations that this token may not read")
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ import { blake3 } from "@noble/hashes/blake3.js";
 
 import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
 import { checkMethods, resemblesAccount } from "./arguments.js";
-import { AssetReader, type AssetState, mayHaveTakenOver } from "./asset-state.js";
+import { AssetReader, type AssetState, mayHaveTakenOver, unlessForbidden } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
 import { type Guarded, allowanceKey, decodePuts, guards, issuerOf, paymentOf, subjectOf } from "./instructions.js";
@@ -444,7 +444,9 @@ export class AssetOperations {
     const namesake: Owner = kind === "member" ? ["organisation", name] : ["member", name];
     const forms = label === null ? [writtenId] : [writtenId, `${label}:${writtenId}`];
     for (const id of forms.filter((form) => toBytes(form).length <= LONGEST_ID_BYTES)) {
-      if (!(await readInstruction(this.#client, this.#namespace, { owner: namesake, id }))) continue;
+      // A caller that has only its own part cannot pay as the namesake.
+      const theirs = readInstruction(this.#client, this.#namespace, { owner: namesake, id });
+      if (!(await unlessForbidden(theirs, null))) continue;
       if (await readInstruction(this.#client, this.#namespace, { owner, id: storedId })) return;
       const cause = `the payer ${name} is ambiguous: ${namesake.join(":")} has already used the id ${id}`;
       throw new RangeError(`${cause}; write member:${name} or organisation:${name}`);

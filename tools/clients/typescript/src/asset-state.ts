@@ -133,3 +133,13 @@ export async function* pages<T>(client: Client, path: string, field: string, que
     if (page.height !== height) throw new Error(`a list at height ${height} got a page of height ${page.height}`);
   }
 }
+
+/** The result of `read`, or `fallback` if a gateway keeps it from a caller that has only its own part. */
+export async function unlessForbidden<T>(read: Promise<T>, fallback: T): Promise<T> {
+  try {
+    return await read;
+  } catch (error) {
+    if (error instanceof Refused && error.code === "forbidden") return fallback;
+    throw error;
+  }
+}

@@ -7,7 +7,7 @@
  * after the review has read it, so the review asks the record's history afterwards what was really replaced.
  */
 
-import { AssetReader, assetPath, pages } from "./asset-state.js";
+import { AssetReader, assetPath, pages, unlessForbidden } from "./asset-state.js";
 import { type Client, Refused, isPassing } from "./client.js";
 import { decode, toHex } from "./encoding.js";
 import { type InstructionPut, decodePuts, guardedIssuer, issuerOf, paymentOf } from "./instructions.js";
@@ -178,9 +178,13 @@ export class Review {
       // Only an empty account can be closed, so it is the payee of all its holds.
       const path = `${assetPath(namespace, asset)}/holds`;
       const listed: string[] = [];
-      for await (const hold of pages<Hold>(this.#client, path, "holds", { account: explicitText(closed) })) {
-        listed.push(`${hold.id} (${hold.amount} ${asset} from ${hold.from})`);
-      }
+      const list = async () => {
+        for await (const hold of pages<Hold>(this.#client, path, "holds", { account: explicitText(closed) })) {
+          listed.push(`${hold.id} (${hold.amount} ${asset} from ${hold.from})`);
+        }
+      };
+      // A caller that has only its own part cannot post a hold anyway.
+      await unlessForbidden(list(), undefined);
       if (listed.length === 0) return;
       const rest = listed.splice(MOST_LISTED);
       if (rest.length > 0) listed.push(`and ${rest.length} more`);

@@ -383,3 +383,29 @@ fn both_clients_write_under_a_rule_that_reads_and_refuse_an_invented_success() {
         web::run("clients/typescript", &[&node[..], &arguments].concat(), &[]);
     }
 }
+
+#[test]
+fn a_plain_write_has_the_nodes_answer_and_needs_no_request_to_its_http_api() {
+    let mut market = Market::start(Network::up(1));
+    let send = |market: &Market, query: &str, bytes: &[u8]| {
+        let headers = [("Content-Type", "application/octet-stream")];
+        market.gateway.send("POST", &format!("/v1/transactions{query}"), &headers, bytes)
+    };
+    for operations in [lot("farm-a", "lot"), lot("farm-a", "undeclared")[..1].to_vec()] {
+        let bytes = market.sign("farm-a.key", &operations);
+        let [mut plain, certified] = ["", "?wait=certified"].map(|query| send(&market, query, &bytes).expect(200));
+        plain["certified"] = true.into();
+        assert_eq!(plain, certified);
+    }
+    let bytes = market.sign("farm-a.key", &lot("farm-a", "other"));
+    send(&market, "?timeout=31", &bytes).expect(400);
+    send(&market, "", &market.sign("farm-a.key", &[put("closed", "lot", "1")])).refused(403, "not_permitted");
+
+    let id = text(&market.gateway.get("/v1/status").expect(200)["network"]);
+    let callers = market.network.read_text("gw/gateway.toml");
+    let urls = json!([failing_node(id, 429, "too_many_requests")]);
+    market.gateway.kill();
+    market.network.write("gw/gateway.toml", format!("{callers}\n[reads]\nurls = {urls}\n"));
+    market.gateway.restart();
+    assert_eq!(send(&market, "?wait=committed&timeout=30", &bytes).expect(200)["status"], "applied");
+}

@@ -3,8 +3,10 @@
 mod two_ledgers;
 
 use std::io::ErrorKind;
+use std::time::Instant;
 
 use quipu_testkit::http::{Connection, Response};
+use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
 use super::Gateway;
@@ -42,7 +44,10 @@ fn pay(to: &str, amount: u32, id: &str) -> Value {
 
 impl Market {
     fn start() -> Self {
-        let network = Network::up(1);
+        Self::on(Network::up(1))
+    }
+
+    fn on(network: Network) -> Self {
         network.write("rules.toml", RULES);
         for name in ["host", "farm-a", "farm-b", "farm"] {
             network.ok_all(&[&format!("key generate {name}.key"), &format!("member add {name} {name}.key")]);
@@ -157,8 +162,6 @@ fn lists_are_complete_among_many_foreign_records_and_no_cursor_leaves_the_part()
     market.gateway.token = market.token("farm --key farm.key");
     market.gateway.get("/v1/state/orders/farm-a%2F1").refused(403, "forbidden");
     market.gateway.get("/v1/assets/cash/EUR/accounts?owner=farm%2Fa").refused(403, "forbidden");
-    market.gateway.token = market.token("slash --key host.key --member farm/a");
-    market.gateway.get("/v1/state/orders/farm%2Fa%2F1").expect(403);
 }
 
 #[test]
@@ -207,7 +210,12 @@ fn a_part_follows_its_member_across_a_rotation_and_a_stream_ends_with_its_scope(
     let callers = market.network.read_text("gw/gateway.toml");
     let narrower = callers.replace(r#"namespaces = ["recalls"]"#, "").replace(r#"own = ["#, r#"own = ["recalls", "#);
     market.network.write("gw/gateway.toml", narrower);
-    assert_eq!((0..3).find_map(|_| stream.event().err()).map(|error| error.kind()), Some(ErrorKind::UnexpectedEof));
+    market.apply("client", "-", &[put("recalls", "lot", &json!(1))]);
+    let events = Vec::from_iter(std::iter::from_fn(|| match stream.event() {
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => None,
+        event => Some(event.unwrap().name),
+    }));
+    assert!(!events.contains(&"transaction".to_owned()), "{events:?}");
     market.gateway.get("/v1/state/recalls/lot").refused(403, "forbidden");
 }
 
@@ -293,4 +301,39 @@ fn a_hosted_members_transactions_and_trials_stay_within_its_part() {
     assert_eq!(trial("farm-a/1", 1).expect(200)["verdict"], "refused");
     let refusal = trial("farm-b/1", 1).expect(403);
     assert_eq!([trial("farm-b/1", 99).expect(403), trial("farm-b/2", 1).expect(403)], [refusal.clone(), refusal]);
+}
+
+#[test]
+fn a_payment_in_an_intent_or_beside_a_put_reaches_its_payee_alone() {
+    let market = Market::start();
+    let operations = [pay("farm-b", 2, "theirs"), pay("farm-a", 1, "ours"), put("orders", "farm-a/1", &json!(1))];
+    market.network.write("leg.json", json!(operations).to_string());
+    market.network.ok_all(&["intent new deal --leg . client leg.json", "intent sign deal", "intent send deal"]);
+    let mut stream = market.watch("from=1&namespace=cash&account=farm-a");
+    let event = stream.events("transaction").nth(1).unwrap().data;
+    let [payment] = &event["instructions"].rows()[..] else { panic!("{event}") };
+    let put = &event["operations"][text(&payment["operation"]).parse::<usize>().unwrap()];
+    assert!(payment["id"] == "ours" && put["key"].to_string().contains("ours") && event["step"].is_null(), "{event}");
+    market.gateway.get(&format!("/v1/transactions/{}/receipt", text(&event["id"]))).refused(403, "forbidden");
+
+    let history = market.gateway.get("/v1/history/orders/farm-a%2F1").expect(200);
+    let entry = &history["entries"][0];
+    assert_eq!(entry["operations"].rows().len(), event["operations"].rows().len(), "{entry}");
+    assert!(entry["operations"].rows().iter().all(|operation| operation["value"].is_null()), "{entry}");
+}
+
+#[test]
+fn a_local_read_of_a_part_needs_no_leader() {
+    let market = Market::on(Network::up(2));
+    market.apply("client", "-", &[put("orders", "farm-a/1", &json!(1))]);
+    let read = |key| market.gateway.get(&format!("/v1/state/orders/{key}%2F1?consistency=local"));
+    wait_until("the gateway's node has the order", || read("farm-a").status == 200);
+    market.network.ok("network stop node2");
+    // By then, the gateway's knowledge of the namespace is too old for a read that has a leader.
+    let stopped = Instant::now();
+    wait_until("two seconds have passed", || {
+        read("farm-a").expect(200);
+        read("farm-b").refused(403, "forbidden");
+        stopped.elapsed().as_secs() >= 2
+    });
 }

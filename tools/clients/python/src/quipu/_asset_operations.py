@@ -300,7 +300,12 @@ class AssetOperations:
         forms = [written_id]
         if label is not None and len((labelled := f"{label}:{written_id}").encode()) <= _LONGEST_ID:
             forms.append(labelled)
-        used = next((id for id in forms if read_instruction(self._client, self._namespace, namesake, id)), None)
+        try:
+            used = next((id for id in forms if read_instruction(self._client, self._namespace, namesake, id)), None)
+        except quipu.Refused as refused:
+            if refused.code == "forbidden":  # the caller has only its own part, so it cannot pay as the namesake
+                return
+            raise
         if used and not read_instruction(self._client, self._namespace, owner, stored_id):
             cause = f"the payer {name} is ambiguous: {namesake[0]}:{name} has already used the id {used}"
             raise InvalidValue(f"{cause}; write member:{name} or organisation:{name}")

@@ -152,7 +152,13 @@ class Review:
         with self._checking(f"for holds that are payable to {account}"):
             # Only an empty account can be closed, so it is the payee of all its holds.
             path = f"{asset_path(put.namespace, put.asset)}/holds"
-            if not (holds := list(pages(self._client, path, "holds", None, account=explicit_text(put.content)))):
+            try:
+                holds = list(pages(self._client, path, "holds", None, account=explicit_text(put.content)))
+            except quipu.Refused as refused:
+                if refused.code == "forbidden":  # the caller has only its own part, so it cannot post a hold anyway
+                    return
+                raise
+            if not holds:
                 return
             listed = [f"{hold['id']} ({hold['amount']} {put.asset} from {hold['from']})" for hold in holds]
             if len(listed) > _MOST_LISTED:

@@ -32,7 +32,7 @@ const UNEQUAL: [&str; 17] = [
     "set_at",
 ];
 /// The routes that describe the nodes and the blocks. Only their status and the absence of secrets are compared.
-const ABOUT_NODES: [&str; 3] = ["/v1/status", "/v1/nodes", "/v1/blocks"];
+const ABOUT_NODES: [&str; 4] = ["/v1/status", "/v1/nodes", "/v1/blocks", "/v1/blocks/{block}"];
 
 /// One of the two ledgers.
 struct World {
@@ -77,21 +77,29 @@ impl World {
         // Every stream of the test ends with this transaction.
         let last = ["events", "orders", "recalls"].map(|namespace| put(namespace, "farm-a/end", &json!({})));
         market.apply("client", "end", &[&last[..], &[pay("farm-a", 1, "end")]].concat());
+        market.apply("farm-b", "end", &[put("recalls", "end", &json!({}))]);
         Self { market, ids }
     }
 
-    /// The answer to each request that the OpenAPI document describes.
-    fn answers(&self) -> BTreeMap<String, Value> {
+    /// The answer to each request that the OpenAPI document describes. The reads are also made as a hosted member.
+    fn answers(&mut self) -> BTreeMap<String, Value> {
         let document = self.market.gateway.get("/openapi.json").expect(200);
+        let hosted = self.market.token("hosted --key host.key --member farm-a");
+        let signed = self.market.gateway.token.clone();
         let mut answers = BTreeMap::new();
         // The writes come last, because the streams end before them.
-        for methods in [&["get"][..], &["put", "post", "delete"]] {
+        for (caller, token, methods) in [
+            ("hosted ", hosted, &["get"][..]),
+            ("", signed.clone(), &["get"]),
+            ("", signed, &["put", "post", "delete"]),
+        ] {
+            self.market.gateway.token = token;
             for (route, item) in document["paths"].as_object().unwrap() {
                 for method in methods.iter().filter(|method| !item[method].is_null()) {
                     for target in targets(route, &item[method]) {
                         for body in bodies(method, route) {
                             let answer = self.ask(&method.to_uppercase(), route, &target, &body);
-                            answers.insert(format!("{method} {target} {body}"), answer);
+                            answers.insert(format!("{caller}{method} {target} {body}"), answer);
                         }
                     }
                 }
@@ -125,7 +133,8 @@ impl World {
         connection.send(&format!("GET {target}{separator}from=1"), &[("Authorization", &bearer)], b"");
         let status = connection.head().unwrap().status;
         // A stream that the caller must not get would not end.
-        if status != 200 || ["farm-b", "development", "deeds", "deals", "quipu."].iter().any(|it| target.contains(it)) {
+        let is_foreign = ["farm-b", "development", "deeds", "deals", "quipu."].iter().any(|it| target.contains(it));
+        if status != 200 || (is_foreign && target != "/v1/events?member=farm-b") {
             return json!({"status": status});
         }
         let mut events = Vec::new();
@@ -152,7 +161,7 @@ fn values(route: &str, name: &str) -> &'static [&'static str] {
         ],
         ("/v1/intents/{id}", "id") => &["<absent>"],
         // Each value must select the last transaction, which ends the stream.
-        ("/v1/events", "member") => &["client"],
+        ("/v1/events", "member") => &["client", "farm-b"],
         ("/v1/events", "status") => &["applied"],
         ("/v1/events", "asset") => &["EUR"],
         ("/v1/events", "from") => &[],
@@ -247,7 +256,7 @@ fn bodies(method: &str, route: &str) -> Vec<Value> {
             ];
             operations.map(|operation| json!({"operations": [operation]})).into()
         }
-        // Only a hosted member may use these.
+        // Only a hosted member may use these, and another test has its bodies.
         ("post", "/v1/transactions" | "/v1/rules/try") => vec![json!({})],
         _ => panic!("{method} {route} is new; give it bodies that name the caller and a rival"),
     }
