@@ -19,7 +19,7 @@ use crate::{command, setup};
 /// The number of members at the usual `--size`.
 const MEMBERS: u64 = 1000;
 /// The puts that are signed in advance for each second of a turn.
-const MAX_RATE: u64 = 15_000;
+const MAX_RATE: u64 = 20_000;
 
 /// The streams watch the namespace `watched`: `default`, which gets the puts, or the quiet `recalls`.
 pub(super) fn measure(testbed: &Testbed<'_>, watched: &str) -> anyhow::Result<Value> {
