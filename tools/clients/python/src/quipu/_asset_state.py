@@ -49,7 +49,7 @@ class AssetReader:
         return state
 
     def former_owners(self, asset: AssetState) -> list[Owner]:
-        """The owners of the former issuers that a node knows, except the current issuer's. The first is always known."""
+        """The owners of the former issuers that a node knows, and always of the first, but not the current issuer's."""
         owners, _ = self.later_owners()
         return sorted((owners | {asset.definition.issuer.owner}) - {asset.issuer[0]})
 
