@@ -17,6 +17,7 @@ pub mod owner;
 mod proxy;
 mod scrub;
 pub mod staging;
+mod tcp;
 mod text;
 mod timing;
 
@@ -39,6 +40,7 @@ pub(crate) use self::invalid::InvalidSetting;
 use self::invalid::check_range;
 pub use self::proxy::Proxy;
 pub use self::scrub::ScrubRate;
+pub use self::tcp::TcpConfig;
 pub use self::timing::Timing;
 #[doc(hidden)]
 pub use crate::compat::in_config::*;
@@ -275,8 +277,8 @@ fn read_text(path: &Path) -> Result<String, ConfigError> {
 
 /// Parses and checks the `text` of the file `path`, for a node in `dir`.
 fn parse(text: &str, path: &Path, dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
-    let (config, extra) = extra::parse(text).map_err(|error| invalid(path, error))?;
-    let checked = config.check().and_then(|()| extra.check(dir));
+    let (config, extra) = extra::parse(text).map_err(|error| invalid(path, tcp::hide_passwords(&error.to_string())))?;
+    let checked = config.check().and_then(|()| extra.check(dir)).and_then(|()| extra.tcp.check(&config));
     checked.map_err(|error| invalid(path, error))?;
     Ok((config, extra))
 }

@@ -22,6 +22,7 @@ mod read_log;
 mod removed_node;
 mod send_queue;
 mod session;
+mod tunnels;
 
 #[cfg(test)]
 #[allow(clippy::arithmetic_side_effects)] // an overflow is a failed test
@@ -37,12 +38,13 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quipu_client::protocol::{CloseCode, ExtendedRequestBody, RequestBody, ResponseBody, Unavailable};
 use quipu_client::transport::connect::OutgoingSockets;
-use quipu_client::transport::quic::ConnectionTimeouts;
+use quipu_client::transport::quic::{self, ConnectionTimeouts};
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Height, NetworkId, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::governance::Level;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -249,7 +251,7 @@ impl Network {
     ) -> Result<Self, NetworkError> {
         let peers = Peers::new(Level::INITIAL);
         let peer_events = InboundSender::PeerEvents(peer_events, peers.clone());
-        Self::start_with(peers, settings, key, directory, peer_events, handler, None)
+        Self::start_with(peers, settings, key, directory, peer_events, handler, NetworkExtras::default())
     }
 
     /// Like [`Self::start`], with an empty table of sessions whose fence is in place before the first connection.
@@ -260,10 +262,11 @@ impl Network {
         directory: watch::Receiver<Arc<ConnectionDirectory>>,
         peer_events: InboundSender,
         handler: Arc<dyn RequestHandler>,
-        read_log: Option<ReadLog>,
+        NetworkExtras { read_log, tunnel_listener }: NetworkExtras,
     ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
-        let endpoint = listen(&settings, key, &identity)?;
+        let mut server = server_config(&settings, &identity)?;
+        let endpoint = listen(&settings, key, server.clone())?;
         let listen_error = |source| NetworkError::Listen { address: settings.listen, source };
         let address = endpoint.local_addr().map_err(listen_error)?;
         let (closing, closed) = watch::channel(None);
@@ -287,6 +290,10 @@ impl Network {
             _alive: alive,
         });
         tokio::spawn(guard_task("accept", accept::run(Arc::clone(&context))));
+        if let Some(listener) = tunnel_listener {
+            server.transport_config(Arc::new(quic::for_tunnel(quic::accept_config(context.timeouts()))));
+            tokio::spawn(guard_task("accept-tunnels", tunnels::run(Arc::clone(&context), listener, server)));
+        }
         tokio::spawn(guard_task("dial", dial::run(context)));
         Ok(Self { endpoint, outgoing, address, peers, clients, closing, tasks_exited, drain_timeout })
     }
@@ -335,6 +342,14 @@ impl Network {
     }
 }
 
+/// What a node's network may have besides its [`NetworkSettings`], which cannot gain fields.
+#[derive(Default)]
+pub(crate) struct NetworkExtras {
+    pub(crate) read_log: Option<ReadLog>,
+    /// It outlives the network, because a node that joins by a snapshot starts two, one after the other.
+    pub(crate) tunnel_listener: Option<Arc<TcpListener>>,
+}
+
 /// A handle for reading the number of client connections.
 #[derive(Clone, Debug)]
 pub struct ClientCount(Arc<ClientConnections>);
@@ -353,12 +368,7 @@ impl Drop for Network {
     }
 }
 
-/// Binds the socket that peers and clients share.
-fn listen(
-    settings: &NetworkSettings,
-    key: &SecretKey,
-    identity: &TlsIdentity,
-) -> Result<quinn::Endpoint, NetworkError> {
+fn server_config(settings: &NetworkSettings, identity: &TlsIdentity) -> Result<quinn::ServerConfig, NetworkError> {
     let crypto = identity.server(&accept::protocols());
     let crypto = crypto.map_err(|error| NetworkError::Key(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
@@ -366,14 +376,22 @@ fn listen(
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
-        .transport_config(Arc::new(quipu_client::transport::quic::accept_config(timeouts)))
+        .transport_config(Arc::new(quic::accept_config(timeouts)))
         .validation_token_config(tokens)
         // A NAT router or a proxy can give an open connection another port.
         .migration(true)
         .max_incoming(settings.max_handshakes);
+    Ok(server)
+}
+
+/// Binds the socket that peers and clients share.
+fn listen(
+    settings: &NetworkSettings,
+    key: &SecretKey,
+    server: quinn::ServerConfig,
+) -> Result<quinn::Endpoint, NetworkError> {
     let runtime = quinn::default_runtime().ok_or(NetworkError::NoRuntime)?;
     let listen_error = |source| NetworkError::Listen { address: settings.listen, source };
-    let socket = quipu_client::transport::quic::socket(settings.listen).map_err(listen_error)?;
-    quinn::Endpoint::new(quipu_client::transport::quic::endpoint(key), Some(server), socket, runtime)
-        .map_err(listen_error)
+    let socket = quic::socket(settings.listen).map_err(listen_error)?;
+    quinn::Endpoint::new(quic::endpoint(key), Some(server), socket, runtime).map_err(listen_error)
 }

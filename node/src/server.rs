@@ -13,6 +13,7 @@ pub mod metrics;
 pub(crate) mod problem;
 mod request_log;
 mod shutdown;
+pub(crate) mod slots;
 pub(crate) mod tls;
 pub(crate) mod url;
 

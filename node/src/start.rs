@@ -17,6 +17,7 @@ mod state_sync;
 mod syncing_service;
 
 use std::fs::{File, TryLockError};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -28,6 +29,7 @@ use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::membership::Node;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
+use tokio::net::TcpListener;
 
 use self::components::{Components, OpenedStore};
 use self::rollback_check::LoadedWatermark;
@@ -192,6 +194,8 @@ pub struct PreparedNode {
     pub(crate) credentials: SharedCredentials,
     /// Opened by [`run`], if the node has one. A reload reopens it.
     access_log: Arc<OnceLock<AccessLog>>,
+    /// Bound by [`run`], if the node accepts tunnels.
+    tunnel_listener: Option<Arc<TcpListener>>,
     deny: DenyList,
     slow_write: SlowWriteThreshold,
     key: SecretKey,
@@ -275,6 +279,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         incarnation,
         credentials: SharedCredentials::default(),
         access_log: Arc::default(),
+        tunnel_listener: None,
         deny: DenyList::default(),
         key,
         next_key,
@@ -320,7 +325,7 @@ fn check_deny(dir: &Path, deny: &[PublicKey], own_keys: &[PublicKey]) -> Result<
 /// # Errors
 /// A [`StartError`] if the node fails to start or halts.
 pub async fn run(
-    prepared: PreparedNode,
+    mut prepared: PreparedNode,
     logs: LogFilter,
     stop: impl Future<Output = ()>,
 ) -> Result<ExitReason, StartError> {
@@ -329,6 +334,9 @@ pub async fn run(
         let log = AccessLog::open(&path).map_err(|source| StartError::File { path, source })?;
         prepared.access_log.get_or_init(|| log);
     }
+    prepared.extra.tcp.routes().install();
+    prepared.tunnel_listener =
+        prepared.extra.tcp.listen().map(|address| listen_for_tunnels(&prepared.dir, address)).transpose()?;
     let health = Health::default();
     let systemd = SystemdNotifier::begin(health.clone());
     let config = &prepared.config.operations;
@@ -344,6 +352,17 @@ pub async fn run(
     }
     drop(lock);
     result
+}
+
+fn listen_for_tunnels(dir: &Path, address: SocketAddr) -> Result<Arc<TcpListener>, ConfigError> {
+    let (address, listener) = crate::server::listener::bind(address).map_err(|error| ConfigError::Invalid {
+        path: dir.join(config::CONFIG_FILE),
+        message: format!(
+            "tcp.listen: cannot listen on TCP {address}: {error}; choose another address, or stop what has it"
+        ),
+    })?;
+    tracing::info!(%address, "listening for tunnels");
+    Ok(Arc::new(listener))
 }
 
 /// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.

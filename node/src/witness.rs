@@ -8,7 +8,6 @@
 mod cosigner;
 mod metrics;
 mod server;
-mod slots;
 mod store;
 
 use std::io;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use quipu_client::{ReadBudget, SeedNode, protocol};
+use quipu_client::{ReadBudget, SeedNode, TcpRoutes, protocol};
 use quipu_ledger::operation::Namespace;
 
+use crate::error::CliError;
 use crate::output::OutputFormat;
 use crate::output::format::{Contacts, read_contacts, read_duration, read_namespace};
 
@@ -53,6 +54,17 @@ pub(crate) struct GlobalArgs {
         hide_env_values = true
     )]
     pub(crate) contacts: Vec<Contacts>,
+    /// Where UDP is blocked: dial a node's ADDRESS, as the chain or a contact spells it, through a tunnel to its TCP
+    /// port. This obeys HTTPS_PROXY and NO_PROXY. Can be repeated.
+    #[arg(
+        long = "tcp-route",
+        global = true,
+        help_heading = GLOBAL_HEADING,
+        value_name = "ADDRESS=HOST:PORT",
+        env = "QUIPU_TCP_ROUTES",
+        hide_env_values = true
+    )]
+    pub(crate) tcp_routes: Vec<String>,
     /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
     /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
     /// If given, it limits a command's reads together, which end at most 2s later. It starts again for each write,
@@ -81,6 +93,15 @@ impl GlobalArgs {
     /// These options for a connection that must use the command's own key.
     pub(crate) fn without_connect_key(&self) -> Self {
         Self { connect_key: None, ..self.clone() }
+    }
+
+    /// The routes from all `--tcp-route` options, each of which may have several, separated by commas.
+    pub(crate) fn tcp_routes(&self) -> Result<TcpRoutes, CliError> {
+        let texts = self.tcp_routes.iter().flat_map(|list| list.split(',')).filter(|text| !text.trim().is_empty());
+        let routes = TcpRoutes::parse(texts).map_err(|error| CliError::usage(format!("--tcp-route: {error}")))?;
+        routes.with_proxy_from_environment().map_err(|error| {
+            CliError::usage(error).hint("correct the variable, or list the hosts of --tcp-route in NO_PROXY")
+        })
     }
 
     /// The seed nodes from all `--contact` options.

@@ -37,6 +37,8 @@ pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not 
 /// The hint for a chain above this program's protocol level.
 pub(crate) const UPGRADE_HINT: &str = "install a later version of Quipu; this is no sign of damage";
 
+pub(crate) const BLOCKED_UDP_HINT: &str =
+    "if UDP is blocked, or only a proxy leads out, use --tcp-route (see docs/tunnels.md)";
 /// The hint for a response that this program does not understand.
 pub(crate) const PROTOCOL_HINT: &str =
     "the node uses a different protocol version; use the quipu binary from the node's release";
@@ -318,11 +320,10 @@ impl From<ClientError> for CliError {
                     Self::new(ExitKind::Unavailable, "refused", message).hint("try again in a moment")
                 }
             },
-            ClientError::Unreachable { .. } => Self::new(ExitKind::Unavailable, "unreachable", message).hint(
+            ClientError::Unreachable { .. } => Self::new(ExitKind::Unavailable, "unreachable", message).hint(format!(
                 "check that the nodes are running (`quipu network status`), or increase --timeout; if they \
-                     have moved or were replaced, specify one with --contact KEY@HOST:PORT; this command needs UDP, \
-                     and uses no HTTP proxy",
-            ),
+                     have moved or were replaced, specify one with --contact KEY@HOST:PORT; {BLOCKED_UDP_HINT}"
+            )),
             ClientError::Unresolved { .. } => Self::new(ExitKind::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message).hint(PROTOCOL_HINT),
             ClientError::Setup(_) => match error.signer_error() {

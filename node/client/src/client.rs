@@ -489,12 +489,16 @@ impl Client {
         Some(self.reader(timeout).last_block().await.ok()?.block().header().time)
     }
 
-    /// Waits until the DNS lookup of every node's name has finished, and returns the errors.
+    /// Waits until the DNS lookup of every node's name has finished, and returns the errors. For an address with a
+    /// [route](crate::TcpRoutes), that is the name of its TCP address or its proxy.
     ///
     /// Call this before a health check with a short deadline. Otherwise a slow resolver makes all nodes appear down.
     pub async fn resolve_names(&self) -> Vec<String> {
         let router = self.router();
-        let resolved = join_all(router.nodes.iter().map(|node| first_answer(&node.names))).await;
+        let resolve = async |node: &RemoteNode| {
+            first_answer(&Vec::from_iter(node.names.iter().map(|name| dial::first_hop(name)))).await
+        };
+        let resolved = join_all(router.nodes.iter().map(resolve)).await;
         resolved.into_iter().filter_map(|names| Some(names.err()?.to_string())).collect()
     }
 

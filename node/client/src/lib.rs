@@ -9,6 +9,7 @@
 //! | Task | Use |
 //! | --- | --- |
 //! | Connect | [`Client::for_network`], with a [`KnownNetwork`] and [`ClientSettings`] |
+//! | Connect where UDP is blocked | [`TcpRoutes`], and the feature `proxy` |
 //! | Sign and submit in one call | [`Client::writer`], [`Writer::apply`] |
 //! | Keep the key in an ssh-agent or a KMS | [`crypto::signer`], [`Client::writer_with`], the feature `ssh-agent` |
 //! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
@@ -118,3 +119,4 @@ pub use self::client::{
 pub use self::file_hash::file_hash;
 #[cfg(feature = "ssh-agent")]
 pub use self::ssh_agent::{AgentIdentity, AgentKey, SshAgent};
+pub use self::transport::tunnel::{TcpRouteError, TcpRoutes};

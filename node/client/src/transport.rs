@@ -1,4 +1,5 @@
-//! The QUIC transport that clients and nodes share: TLS with raw public keys, framing, DNS and outgoing connections.
+//! The QUIC transport that clients and nodes share: TLS with raw public keys, framing, DNS, outgoing connections,
+//! and tunnels through TCP.
 //!
 //! It is public only because `quipu-node` builds on it. Applications should use [`Client`](crate::Client).
 
@@ -12,5 +13,6 @@ pub mod resolve;
 pub mod roots;
 mod runtime;
 pub mod tls;
+pub mod tunnel;
 
 pub use self::runtime::runtime;

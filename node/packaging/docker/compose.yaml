@@ -55,6 +55,7 @@ services:
       - 127.0.0.1:7401-7403:17401-17403 # the explorer and the HTTP API
       - 127.0.0.1:7501-7503:17501-17503 # health checks and metrics
       - 127.0.0.1:7401-7403:7401-7403/udp # `quipu` and the Rust client
+      - 127.0.0.1:7601-7603:7601-7603 # the same through tunnels
   node1:
     <<: *server
     command: [run, --dir, /var/lib/quipu/node1]

@@ -9,6 +9,11 @@ cd "$1"
 # The range ends at the first table, so the HTTP listeners stay there.
 sed -i '1,/^\[/ s/^listen = "127\.0\.0\.1:/listen = "0.0.0.0:/' node1/node.toml node2/node.toml node3/node.toml
 
+for number in 1 2 3; do
+    file=node$number/node.toml
+    grep -q '^\[tcp\]' $file || printf '\n[tcp]\nlisten = "0.0.0.0:760%s"\n' $number >>$file
+done
+
 if [ ! -d gateway ]; then
     rm -rf gateway.new
     mkdir -m 0700 gateway.new

@@ -46,6 +46,7 @@ impl RecoverArgs {
             owner::check_node(&self.dir)?;
         }
         let prepared = start::prepare(&self.dir, self.passphrase.read(true)?.as_deref())?;
+        prepared.extra.tcp.routes().install();
         // The store reports a failed background task only in the log.
         LogFilter::begin(&prepared.config, Some("quipu_ledger=warn"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -11,11 +11,11 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::invalid::{InvalidSetting, SyntaxError};
-use super::{AccessLogConfig, ArchiveConfig, ConfigFile, IndexConfig, Timing};
+use super::{AccessLogConfig, ArchiveConfig, ConfigFile, IndexConfig, TcpConfig, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "index", "archive", "access_log"];
+const SECTIONS: &[&str] = &["engine", "deny", "timing", "tcp", "proxy", "index", "archive", "access_log"];
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +33,8 @@ pub struct ExtraSections {
     pub deny: Vec<PublicKey>,
     /// Election and heartbeat times.
     pub timing: Timing,
+    /// Tunnels through TCP.
+    pub tcp: TcpConfig,
     /// Reverse proxies in front of the HTTP API.
     pub proxy: Proxy,
     /// The key index.

@@ -81,7 +81,12 @@ impl NodeSettings {
     }
 
     pub(crate) fn write_to_backup(&self, dir: &Path) -> Result<(), BackupError> {
-        backup::write_settings(dir, &toml::to_string(self).unwrap_or_default())
+        // Backups are handed to others.
+        let mut settings = self.clone();
+        if let Some(Value::String(url)) = setting(&mut settings.node, "tcp.proxy") {
+            *url = super::tcp::without_credentials(url);
+        }
+        backup::write_settings(dir, &toml::to_string(&settings).unwrap_or_default())
     }
 
     /// The configuration of a new node in `dir` that listens on `listen`. `operations` is the address of its admin
@@ -114,14 +119,25 @@ impl NodeSettings {
         let old_listen = self.node.insert("listen".to_owned(), listen.to_string().into());
         let has_moved = old_listen.as_ref().and_then(address) != Some(listen);
         let defaults = node_dir::default_config(listen);
+        let must_move = |old: SocketAddr| {
+            has_moved || !(old.ip().is_loopback() || old.ip().is_unspecified() || old.ip() == listen.ip())
+        };
         let mut notes = Vec::new();
+        if let Some(Value::Table(section)) = self.node.get_mut("tcp")
+            && let Some(old) = section.get("listen").and_then(address).filter(|old| must_move(*old))
+        {
+            section.remove("listen");
+            notes.push(format!(
+                "tcp.listen was {old}, and is not set; set it if others reach this node through tunnels"
+            ));
+        }
         for (name, default) in [
             ("http.listen", defaults.http.map(|http| http.listen)),
             ("operations.listen", defaults.operations.listen.filter(|_| operations.is_none())),
         ] {
             if let Some(value) = setting(&mut self.node, name)
                 && let Some((old, new)) = address(value).zip(default).filter(|(old, new)| old != new)
-                && (has_moved || !(old.ip().is_loopback() || old.ip().is_unspecified() || old.ip() == listen.ip()))
+                && must_move(old)
             {
                 *value = new.to_string().into();
                 notes.push(format!("{name} is now {new}, and was {old}"));
@@ -168,6 +184,19 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_backup_lacks_the_password_of_a_proxy_and_another_node_the_tunnel_port() {
+        let old = tempfile::tempdir().unwrap();
+        let text = "listen = '0.0.0.0:7400'\n[tcp]\nlisten = '0.0.0.0:7600'\nproxy = 'http://me:hunter2@gate:1'";
+        fs::write(old.path().join(CONFIG_FILE), text).unwrap();
+        NodeSettings::read(old.path()).unwrap().write_to_backup(old.path()).unwrap();
+        let saved = NodeSettings::of_backup(old.path()).unwrap().unwrap();
+        let [same, other] =
+            [7400, 7401].map(|port| saved.clone().for_node(old.path(), ([0; 4], port).into(), None).unwrap());
+        assert!(same.text.contains("\"http://gate:1\"") && same.text.contains(":7600"), "{}", same.text);
+        assert!(!other.text.contains(":7600") && other.notes.concat().contains("tcp.listen was 0.0.0.0:7600"));
+    }
 
     fn old_node() -> (tempfile::TempDir, NodeSettings) {
         let old = tempfile::tempdir().unwrap();

@@ -60,6 +60,10 @@ pub(crate) enum InvalidSetting {
          text; configure a certificate in [operations.tls], or remove the tokens"
     )]
     AdminTokensWithoutTls(SocketAddr),
+    #[error("tcp.listen: {address} is already used by [{section}]; choose another port, such as 7600")]
+    TunnelAddressInUse { address: SocketAddr, section: &'static str },
+    #[error("tcp.{field}: {error}")]
+    Tcp { field: &'static str, error: quipu_client::TcpRouteError },
     #[error("proxy.trusted: list at most {max} entries; use CIDR ranges")]
     TooManyProxies { max: usize },
     #[error(

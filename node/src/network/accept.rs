@@ -8,11 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{Incoming, VarInt};
+use quinn::{Connecting, VarInt};
 use quipu_client::protocol::{CLIENT_ALPNS, CloseCode};
 use quipu_client::transport::close::close;
 use quipu_client::transport::quic;
 use quipu_client::transport::tls::{negotiated_protocol, proven_key};
+use quipu_client::transport::tunnel::Tunnel;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -57,15 +58,33 @@ pub(crate) async fn run(context: Arc<NetworkContext>) {
             let _ = incoming.retry();
             continue;
         }
-        tokio::spawn(handle_incoming(Arc::clone(&context), incoming, permit));
+        let context = Arc::clone(&context);
+        tokio::spawn(async move {
+            if let Ok(connecting) = incoming.accept() {
+                handle_incoming(context, connecting, Transport::Udp(permit)).await;
+            }
+        });
+    }
+}
+
+/// How a connection arrives, with what limits it until it is authorised.
+pub(super) enum Transport {
+    Udp(OwnedSemaphorePermit),
+    Tunnel(Tunnel),
+}
+
+impl Transport {
+    /// Ends those limits. It must come before the connection may open a stream.
+    fn authorise(self) {
+        match self {
+            Self::Udp(permit) => drop(permit),
+            Self::Tunnel(tunnel) => tunnel.authorise(),
+        }
     }
 }
 
 /// Completes the handshake, and dispatches the connection by its ALPN protocol.
-async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permit: OwnedSemaphorePermit) {
-    let Ok(connecting) = incoming.accept() else {
-        return;
-    };
+pub(super) async fn handle_incoming(context: Arc<NetworkContext>, connecting: Connecting, transport: Transport) {
     // The handshake proves that the caller receives at this address. One to which it moves later is not proven at once.
     let from = connecting.remote_address();
     let connection = match timeout(context.settings.handshake_timeout, connecting).await {
@@ -86,21 +105,21 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
     let is_client = CLIENT_ALPNS.contains(&alpn.as_slice());
     let is_outsider = is_client && !context.directory.borrow().members.contains(&key);
     let removed_at = is_outsider.then(|| context.handler.removing_recovery(key)).flatten();
-    // The permit also limits the unknown keys that wait here.
+    // The limit on handshakes also covers the unknown keys that wait here.
     if is_client && removed_at.is_none() && !authorise_client(&context, key, &connection).await {
         return;
     }
-    drop(permit);
     match alpn.as_slice() {
-        _ if is_client => serve_client(&context, key, from, connection, removed_at).await,
+        _ if is_client => serve_client(&context, key, from, connection, removed_at, transport).await,
         PEER_ALPN | PEER_ALPN_2 | PEER_ALPN_3 => {
-            if let Some(slot) = authorise_peer(&context, key, &connection) {
-                let dialler = RemotePeer { slot, key, dialled: None };
+            let tunnel = matches!(transport, Transport::Tunnel(_)).then(|| "incoming".to_owned());
+            if let Some(slot) = authorise_peer(&context, key, &connection, transport) {
+                let dialler = RemotePeer { slot, key, dialled: None, tunnel };
                 session::run(&context, dialler, connection).await;
             }
         }
         BULK_ALPN => {
-            if let Some(slot) = authorise_peer(&context, key, &connection) {
+            if let Some(slot) = authorise_peer(&context, key, &connection, transport) {
                 bulk::handshake_incoming(&context, slot, &connection).await;
             }
         }
@@ -110,10 +129,16 @@ async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permi
 
 /// Returns the peer's slot and lets it open streams, if its key is known and it has a lower slot than this node.
 /// Otherwise closes the connection.
-fn authorise_peer(context: &NetworkContext, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
+fn authorise_peer(
+    context: &NetworkContext,
+    key: PublicKey,
+    connection: &quinn::Connection,
+    transport: Transport,
+) -> Option<Slot> {
     let slot = context.directory.borrow().slot_of(&key);
     match slot {
         Some(slot) if slot < context.settings.slot => {
+            transport.authorise();
             quic::allow_peer_streams(connection);
             Some(slot)
         }
@@ -155,12 +180,14 @@ async fn serve_client(
     from: SocketAddr,
     connection: quinn::Connection,
     removed_at: Option<Height>,
+    transport: Transport,
 ) {
     let Some(permit) = context.clients.try_acquire(key, context.settings.max_clients) else {
         tracing::warn!(client = %key, %from, "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };
+    transport.authorise();
     quic::allow_client_stream(&connection);
     if let Some(recovery) = removed_at {
         removed_node::run(context, key, from, recovery, connection).await;

@@ -5,20 +5,23 @@
 //! unanswered dial is retried almost immediately. A refused dial is retried with exponential backoff.
 //!
 //! A node dials from its listening port, which a firewall may require. While an address does not answer, every other
-//! dial comes from a new port, because a NAT router may keep a dead flow for the listening one.
+//! dial comes from a new port, because a NAT router may keep a dead flow for the listening one. An address that
+//! has a route is dialled only through a tunnel.
 
 use std::collections::{BTreeSet, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::ClientConfig;
+use quinn::{ClientConfig, TransportConfig};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::connect::{first_to_connect, jittered};
 use quipu_client::transport::quic;
 use quipu_client::transport::resolve::{DnsError, resolve};
 use quipu_client::transport::tls::SERVER_NAME;
+use quipu_client::transport::tunnel::{self, Route};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, timeout};
@@ -54,7 +57,7 @@ pub(crate) enum DialError {
     #[error(transparent)]
     Dns(#[from] DnsError),
     #[error("the node at {0} has an unexpected key, {1}")]
-    KeyMismatch(SocketAddr, PublicKey),
+    KeyMismatch(String, PublicKey),
     #[error("no answer")]
     NoResponse,
     #[error("no answer, and {0}")]
@@ -128,7 +131,8 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
         backoff = match dialled {
             Ok(connection) => {
                 let start = Instant::now();
-                let peer = RemotePeer { slot, key: peer.key, dialled: Some(peer) };
+                let tunnel = Route::of(&address).map(|route| route.to_string());
+                let peer = RemotePeer { slot, key: peer.key, dialled: Some(peer), tunnel };
                 let handle = connection.clone();
                 let was_up = session::run(&context, peer, connection).await;
                 if was_up {
@@ -198,10 +202,19 @@ pub(crate) async fn connect(
     peer: &PeerAddress,
     alpns: &[&[u8]],
 ) -> Result<quinn::Connection, DialError> {
-    let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
     let limit = DIAL_TIMEOUT.max(context.settings.handshake_timeout.mul_f64(0.5));
-    let dial = |address| async move {
-        let result = timeout(limit, handshake(context, address, peer.key, alpns)).await;
+    let transport = || quic::dial_config(context.timeouts());
+    if let Some(route) = Route::of(&peer.address) {
+        let stream = route.open().await.map_err(DialError::Refused)?;
+        let connect = |config| async { Ok(tunnel::connect(stream, config, &context.outgoing)?.await) };
+        let connected = handshake(context, route.to_string(), peer.key, alpns, quic::for_tunnel(transport()), connect);
+        return timeout(limit, connected).await.unwrap_or(Err(DialError::NoResponse));
+    }
+    let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
+    let dial = |address: SocketAddr| async move {
+        let connect = |config| connect_over_udp(context, address, config);
+        let result =
+            timeout(limit, handshake(context, address.to_string(), peer.key, alpns, transport(), connect)).await;
         result.unwrap_or_else(|_| {
             Err(context.outgoing.send_error(address).map_or(DialError::NoResponse, DialError::CannotSend))
         })
@@ -213,32 +226,43 @@ pub(crate) async fn connect(
     })
 }
 
-async fn handshake(
+/// The outer error is this machine's, and the inner one that of the handshake.
+type Connected = io::Result<Result<quinn::Connection, quinn::ConnectionError>>;
+
+/// Makes a handshake with the node that has `key`, by means of `connect`. `address` is for messages.
+async fn handshake<F: Future<Output = Connected>>(
     context: &NetworkContext,
-    address: SocketAddr,
+    address: String,
     key: PublicKey,
     alpns: &[&[u8]],
+    transport: TransportConfig,
+    connect: impl FnOnce(ClientConfig) -> F,
 ) -> Result<quinn::Connection, DialError> {
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
     let (crypto, unexpected_key) = context.identity.client_offering(key, alpns).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic::dial_config(context.timeouts())));
-    let local_address = context.endpoint.local_addr().map_err(|error| refused(&error))?;
-    let is_dual_stack = local_address.is_ipv6() && local_address.ip().is_unspecified();
-    let can_use_listener = is_dual_stack || local_address.is_ipv4() == address.is_ipv4();
-    let uses_listener = context.source_ports.begin_dial(address);
-    let connected = if uses_listener && can_use_listener {
-        context.endpoint.connect_with(config, address, SERVER_NAME).map_err(|error| refused(&error))?.await
-    } else {
-        context.outgoing.connect(config, address).await.map_err(|error| refused(&error))?
-    };
-    if !matches!(connected, Err(quinn::ConnectionError::TimedOut)) {
-        context.source_ports.keep(address, uses_listener);
-    }
+    config.transport_config(Arc::new(transport));
+    let connected = connect(config).await.map_err(|error| refused(&error))?;
     connected.map_err(|error| match unexpected_key.get() {
         Some(key) => DialError::KeyMismatch(address, *key),
         None => dial_error(&error),
     })
+}
+
+async fn connect_over_udp(context: &NetworkContext, address: SocketAddr, config: ClientConfig) -> Connected {
+    let local_address = context.endpoint.local_addr()?;
+    let is_dual_stack = local_address.is_ipv6() && local_address.ip().is_unspecified();
+    let can_use_listener = is_dual_stack || local_address.is_ipv4() == address.is_ipv4();
+    let uses_listener = context.source_ports.begin_dial(address);
+    let connected = if uses_listener && can_use_listener {
+        context.endpoint.connect_with(config, address, SERVER_NAME).map_err(io::Error::other)?.await
+    } else {
+        context.outgoing.connect(config, address).await?
+    };
+    if !matches!(connected, Err(quinn::ConnectionError::TimedOut)) {
+        context.source_ports.keep(address, uses_listener);
+    }
+    Ok(connected)
 }
 
 fn next_backoff(backoff: Duration) -> Duration {

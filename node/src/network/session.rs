@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream};
+use quinn::{ConnectionError, RecvStream, SendStream};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::close::close;
 use quipu_client::transport::frame::{FrameBatch, FrameError, FrameReader, framed};
@@ -50,6 +50,8 @@ pub(crate) struct RemotePeer {
     pub(crate) key: PublicKey,
     /// The address that this node dialled, or `None` if the peer dialled.
     pub(crate) dialled: Option<PeerAddress>,
+    /// For the log: the route of its tunnel, or "incoming". `None` over UDP.
+    pub(crate) tunnel: Option<String>,
 }
 
 /// This node's two outgoing streams, and the peer's first stream with its preamble consumed.
@@ -118,10 +120,14 @@ async fn report_and_drive(
         }
     }
     tracing::info!(peer = %slot, session = id.0, from = %session.connection.remote_address(),
-        protocol_level = session.level.0, peer_name = peer_names::get(slot), "peer is up");
+        protocol_level = session.level.0, peer_name = peer_names::get(slot), tunnel = peer.tunnel, "peer is up");
     let close_with = drive(context, peer, session, streams, bulk_connections).await;
-    let reason = session.connection.close_reason();
-    let reason = reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string());
+    let reason = match session.connection.close_reason() {
+        Some(ConnectionError::LocallyClosed) if peer.tunnel.is_some() && close_with.is_none() => {
+            "closed, or its TCP connection has ended".to_owned()
+        }
+        reason => reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string()),
+    };
     tracing::info!(peer = %slot, session = id.0, reason, code = ?close_with, peer_name = peer_names::get(slot),
         "peer is down");
     guard.unregister();

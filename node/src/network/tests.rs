@@ -7,6 +7,7 @@ mod handshake;
 mod levels;
 mod link_reports;
 mod peers;
+mod tunnels;
 mod v3;
 
 use std::collections::BTreeSet;

@@ -170,7 +170,7 @@ impl Listener {
 }
 
 /// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
-pub(super) fn bind(address: SocketAddr) -> std::io::Result<(SocketAddr, TcpListener)> {
+pub(crate) fn bind(address: SocketAddr) -> std::io::Result<(SocketAddr, TcpListener)> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if address.is_ipv6() {
         // `[::]` also accepts IPv4, whatever the system's default is.

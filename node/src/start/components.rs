@@ -41,7 +41,9 @@ use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
-use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers, ReadLog};
+use crate::network::{
+    ConnectionDirectory, InboundSender, Network, NetworkError, NetworkExtras, NetworkSettings, Peers, ReadLog,
+};
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
 use crate::storage::log_writer::{LogJob, LogWriter};
@@ -268,7 +270,8 @@ impl ListenerIdentity<'_> {
         };
         let members = service.members.clone().into_receiver();
         let read_log = service.status.access_log.clone().map(|log| ReadLog { log, members });
-        Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service, read_log)
+        let extras = NetworkExtras { read_log, tunnel_listener: prepared.tunnel_listener.clone() };
+        Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service, extras)
     }
 }
 

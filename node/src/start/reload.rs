@@ -1,5 +1,5 @@
-//! Reloads the log filter, the threshold for slow writes, the deny list, and the TLS certificates and tokens of both HTTP
-//! listeners. It also reopens the access log.
+//! Reloads the log filter, the threshold for slow writes, the deny list, the routes of tunnels, and the TLS certificates
+//! and tokens of both HTTP listeners. It also reopens the access log.
 //!
 //! A reload applies completely or not at all. The new certificates and tokens are checked against the addresses that
 //! the node listens on, not against those in the new file, so a reload cannot expose a listener.
@@ -118,6 +118,8 @@ impl Reloader {
         // The last step that can fail.
         logs.set(filter_override.as_ref().unwrap_or(&config.log))?;
         deny.replace(&std::mem::replace(&mut extra.deny, started.1.deny.clone()));
+        extra.tcp.routes().install();
+        extra.tcp = extra.tcp.with_routes_of(&started.1.tcp);
         let slow_write_ms = std::mem::replace(&mut extra.timing.slow_write_ms, started.1.timing.slow_write_ms);
         slow_write.set(slow_write_ms);
         for (credentials, tls, tokens) in updates {
@@ -134,7 +136,10 @@ impl Reloader {
         if config != file || extra != started.1 {
             tracing::warn!("{CONFIG_FILE} has other changes, which take effect at the next start");
         }
-        tracing::info!(slow_write_ms, "reloaded the log filter, TLS certificates and tokens, and the deny list");
+        tracing::info!(
+            slow_write_ms,
+            "reloaded the log filter, TLS certificates and tokens, the deny list and the TCP routes"
+        );
         Ok(())
     }
 }

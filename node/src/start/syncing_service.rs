@@ -18,7 +18,7 @@ use super::components::fenced_peers;
 use super::identity::NodeIdentity;
 use crate::limits::PEER_QUEUE;
 use crate::membership::{LocalNodeKeys, MembershipAt, MembershipPublisher};
-use crate::network::{InboundSender, Network, NetworkError, NetworkSettings, Peers, RequestHandler};
+use crate::network::{InboundSender, Network, NetworkError, NetworkExtras, NetworkSettings, Peers, RequestHandler};
 use crate::protocol::responder::Responder;
 use crate::telemetry::status::SharedStatus;
 
@@ -91,5 +91,6 @@ pub(super) fn serve_status(
         status,
         peers: peers.clone(),
     });
-    Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler, None)
+    let extras = NetworkExtras { read_log: None, tunnel_listener: prepared.tunnel_listener.clone() };
+    Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler, extras)
 }

@@ -22,8 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, timeout};
 
 use super::cosigner::Call;
-use super::slots::Slots;
 use crate::server::client_limits::ClientAddr;
+use crate::server::slots::Slots;
 
 const MAX_HANDSHAKES: usize = 256;
 const MAX_PUBLIC_CONNECTIONS: usize = 256;

@@ -179,6 +179,16 @@ impl Router {
         }
     }
 
+    /// Applies `action`, such as `drop` or `reject with tcp reset`, to all further packets of the TCP connections that
+    /// exist now.
+    pub fn break_tcp_connections(&self, action: &str) {
+        // One rule for all, so that no connection is replaced before the others have broken.
+        let flows = self.namespace.run("conntrack", &["--dump", "--proto", "tcp"], "");
+        let ports = flows.lines().filter_map(|flow| flow.split(' ').find_map(|word| word.strip_prefix("sport=")));
+        let ports = Vec::from_iter(ports).join(",");
+        self.add_rule("forward", &format!("meta l4proto tcp ct original proto-src {{ {ports} }} {action}"));
+    }
+
     /// Lets other packets overtake every tenth UDP packet for `host`, which waits in a slow queue while the link is busy.
     pub fn reorder_packets_to(&self, host: &Host) {
         let device = device_for(host);

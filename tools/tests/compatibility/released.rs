@@ -26,6 +26,7 @@ mod paxos;
 mod private;
 mod rollback;
 mod system;
+mod tunnels;
 mod upgrade;
 
 use std::path::PathBuf;

@@ -94,6 +94,7 @@ mod small_disk;
 mod spark;
 mod starting;
 mod transactions;
+mod tunnels;
 mod untouched_directories;
 mod upgrades;
 mod usage;

@@ -1,74 +1,14 @@
 //! Nodes, clients and daemons on hosts behind a router that translates addresses, forgets flows and drops packets.
 
-use std::collections::BTreeMap;
 use std::process::Command;
 
-use quipu_testkit::{Host, Process, Router, wait_until};
+use quipu_testkit::{Router, wait_until};
 use serde_json::json;
 
-use crate::run::daemon::{node_command, start_with};
-use crate::run::{CommandOutput, assert_has, command, said, text, words};
-use crate::site::Site;
+use crate::run::{assert_has, said, text};
+use crate::site::hosts::Hosts;
 
 const PUT: &str = "tx put key value --timeout 60s";
-
-/// Each node has a host of its name, and the commands run on the host `client`.
-struct Hosts {
-    nodes: BTreeMap<&'static str, Process>,
-    site: Site,
-    hosts: BTreeMap<&'static str, Host>,
-    router: Router,
-}
-
-impl Hosts {
-    /// Makes the nodes' directories. The node `forwarded` has the router's address, and a port forward.
-    fn new(names: &[&'static str], forwarded: Option<&str>) -> Option<Self> {
-        let mut router = Router::new()?;
-        let hosts = BTreeMap::from_iter(names.iter().chain(&["client"]).map(|name| (*name, router.add_host())));
-        let mut site = Site::new();
-        for name in names {
-            let address = if forwarded == Some(name) { Router::PUBLIC } else { hosts[name].ip };
-            site.init(name, &format!("{address}:7400"), &[]);
-        }
-        forwarded.inspect(|name| router.forward_to(&hosts[name]));
-        Some(Self { nodes: BTreeMap::new(), site, hosts, router })
-    }
-
-    fn start(&mut self, names: &[&'static str]) {
-        for name in names {
-            let program = self.hosts[name].wrap(&node_command(self.site.dir(), &[]));
-            self.nodes.insert(name, start_with(program, self.site.dir(), name));
-        }
-    }
-
-    fn command(&self, host: &str, line: &str) -> Command {
-        let mut command = command(self.site.dir(), &words(line));
-        command.env("QUIPU_NETWORK", self.site.dir()).env("QUIPU_OUTPUT", "json");
-        self.hosts[host].wrap(&command)
-    }
-
-    fn run(&self, host: &str, line: &str) -> CommandOutput {
-        said(&mut self.command(host, line))
-    }
-
-    /// Starts a command on the host `client`. Its log has both of its outputs.
-    fn daemon(&self, name: &str, line: &str) -> Process {
-        let inner = self.command("client", line);
-        let mut shell = Command::new("sh");
-        shell.args(["-c", r#"exec "$@" >&2"#, "sh"]).arg(inner.get_program()).args(inner.get_args());
-        shell.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?)))).current_dir(self.site.dir());
-        Process::spawn(shell, &self.site.path(&format!("{name}.log")))
-    }
-
-    fn sessions(&self, name: &str) -> usize {
-        self.nodes[name].log().matches("peer is up").count()
-    }
-
-    /// The status and the text of each check of `doctor` on a node's own host.
-    fn doctor(&self, name: &str) -> CommandOutput {
-        said(self.command(name, &format!("doctor {name}")).env("QUIPU_OUTPUT", "text"))
-    }
-}
 
 #[test]
 fn a_voter_returns_although_the_router_keeps_the_flows_of_a_missing_port_forward() {

@@ -137,6 +137,7 @@ pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
         "QUIPU_PASSPHRASE",
         "QUIPU_NODE_BIN",
         "QUIPU_CONNECT_KEY",
+        "QUIPU_TCP_ROUTES",
         "SSH_AUTH_SOCK",
     ] {
         command.env_remove(name);

@@ -38,7 +38,7 @@ pub(crate) const LATEST: Release = Release {
 };
 
 /// Tests of what is promised only between release 0.5 and today's programs.
-const ONLY_FROM_0_5: [&str; 2] = ["released::busy::", "released::hosted::"];
+const ONLY_FROM_0_5: [&str; 3] = ["released::busy::", "released::hosted::", "released::tunnels::"];
 
 pub(crate) const ALL: [Release; 5] = [
     Release {
@@ -47,6 +47,7 @@ pub(crate) const ALL: [Release; 5] = [
         skipped_tests: &[
             ONLY_FROM_0_5[0],
             ONLY_FROM_0_5[1],
+            ONLY_FROM_0_5[2],
             "released::rollback::nodes_go_back_in_place",
             "released::bft::a_released_ledger_",
             "released::bft::the_released_services_",
@@ -66,6 +67,7 @@ pub(crate) const ALL: [Release; 5] = [
         skipped_tests: &[
             ONLY_FROM_0_5[0],
             ONLY_FROM_0_5[1],
+            ONLY_FROM_0_5[2],
             "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
@@ -84,6 +86,7 @@ pub(crate) const ALL: [Release; 5] = [
         skipped_tests: &[
             ONLY_FROM_0_5[0],
             ONLY_FROM_0_5[1],
+            ONLY_FROM_0_5[2],
             "released::rollback::nodes_go_back_in_place",
             "released::levels::",
             "released::system::",
@@ -100,6 +103,7 @@ pub(crate) const ALL: [Release; 5] = [
         skipped_tests: &[
             ONLY_FROM_0_5[0],
             ONLY_FROM_0_5[1],
+            ONLY_FROM_0_5[2],
             "released::levels::",
             "released::system::",
             "released::linked::the_released_cli_",

@@ -43,6 +43,8 @@ const SAFETY_FACTOR: u32 = 4;
 const PROBE_NUMBER: u64 = u64::MAX;
 /// Maximum number of unanswered probes. It bounds the probes to a node that acknowledges packets but never responds.
 const MAX_PROBES: u32 = 16;
+/// The least that a busy tunnel sends in one round trip as QUIC measures it, which includes the wait in the tunnel's queues.
+const TUNNEL_WINDOW: u64 = 32 * 1024;
 
 /// Why a request on a connection got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +76,7 @@ pub(crate) struct NodeConnection {
     pub(super) network: OnceCell<Option<NetworkId>>,
     /// The term in that status.
     pub(super) term: OnceCell<Term>,
+    is_tunnel: bool,
     outgoing: mpsc::Sender<Bytes>,
     in_flight: Arc<InFlightRequests>,
     permits: Semaphore,
@@ -103,6 +106,7 @@ impl NodeConnection {
     /// pending.
     pub(crate) fn new(
         connection: quinn::Connection,
+        is_tunnel: bool,
         send_stream: SendStream,
         recv_stream: RecvStream,
         silence_timeout: Duration,
@@ -128,6 +132,7 @@ impl NodeConnection {
             connection,
             network: OnceCell::new(),
             term: OnceCell::new(),
+            is_tunnel,
             outgoing,
             in_flight,
             permits: Semaphore::new(MAX_IN_FLIGHT),
@@ -195,7 +200,9 @@ impl NodeConnection {
     /// congestion control allows, plus a few round trips for lost packets.
     fn transit_time(&self, request_bytes: usize) -> Duration {
         let path = self.connection.stats().path;
-        let windows = u64::try_from(request_bytes).unwrap_or(u64::MAX).checked_div(path.cwnd);
+        // In a tunnel, QUIC's window only grows, and says nothing about the rate.
+        let window = if self.is_tunnel { TUNNEL_WINDOW } else { path.cwnd };
+        let windows = u64::try_from(request_bytes).unwrap_or(u64::MAX).checked_div(window);
         let windows = u32::try_from(windows.unwrap_or(0)).unwrap_or(u32::MAX);
         path.rtt.saturating_mul(windows.saturating_add(SAFETY_FACTOR))
     }

@@ -1,4 +1,4 @@
-//! Connection setup for one node: name resolution, racing its addresses, and the QUIC handshake.
+//! Connection setup for one node: its routes, name resolution, racing its addresses, and the QUIC handshake.
 
 use std::net::SocketAddr;
 
@@ -10,12 +10,13 @@ use super::connection::NodeConnection;
 use super::remote_node::AttemptError;
 use crate::ClientSettings;
 use crate::protocol::{CLIENT_ALPNS, CloseCode};
-use crate::transport::connect::first_to_connect;
-use crate::transport::connector::{Connector, HandshakeError};
+use crate::transport::connect::{first_to_connect, first_to_succeed};
+use crate::transport::connector::{Carrier, Connector, HandshakeError};
 use crate::transport::quic;
 use crate::transport::quic::ConnectionTimeouts;
-use crate::transport::resolve::resolve;
+use crate::transport::resolve::{pending_error, resolve};
 use crate::transport::tls::TlsIdentity;
+use crate::transport::tunnel::Route;
 
 /// What a client needs to connect to any node: its key, its sockets and its timeouts.
 #[derive(Debug)]
@@ -32,30 +33,51 @@ impl Dialler {
     /// Connects to the node with `key` at any address of `names`.
     ///
     /// The connect timeout applies separately to name resolution, to the handshake, and to the wait for the node to
-    /// accept the client. A slower DNS lookup continues in the background, and a later attempt uses its result.
+    /// accept the client. A slower DNS lookup continues in the background, and a later attempt uses its result. Opening a
+    /// tunnel has a timeout of its own.
     pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<NodeConnection, AttemptError> {
-        let limit = self.settings.connect_timeout;
-        let timed_out = || AttemptError::Unreachable(format!("no connection within {limit:?}"));
-        let addresses = resolve(names, limit).await.map_err(unreachable)?;
-        let handshake = |address| self.handshake(address, key);
-        let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
-            // Prefer an error that came from a node: it explains more than an unreachable address.
-            let is_unreachable = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
-            failures.into_iter().min_by_key(is_unreachable).unwrap_or_else(timed_out)
-        })?;
+        let connected = first_to_succeed(ways_to(names), |way| self.connect_by(way, key)).await;
+        let (connection, is_tunnel) = connected.map_err(|failures| self.best_of(failures))?;
         // A node that does not know the client's key completes the handshake and then closes the connection.
-        let opened = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
-        let (send_stream, recv_stream) = opened.map_err(|_| timed_out())?.map_err(|error| to_attempt_error(&error))?;
-        Ok(NodeConnection::new(connection, send_stream, recv_stream, self.settings.silence_timeout))
+        let limit = self.settings.connect_timeout.max(connection.rtt().saturating_mul(4));
+        let opened = timeout(limit, connection.open_bi()).await.map_err(|_| self.timed_out())?;
+        let (send_stream, recv_stream) = opened.map_err(|error| to_attempt_error(&error))?;
+        Ok(NodeConnection::new(connection, is_tunnel, send_stream, recv_stream, self.settings.silence_timeout))
     }
 
-    async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
-        let transport = quic::client_config(ConnectionTimeouts {
+    /// Also returns whether the connection is in a tunnel.
+    async fn connect_by(&self, way: Way, key: PublicKey) -> Result<(quinn::Connection, bool), AttemptError> {
+        match way {
+            Way::Udp(names) => {
+                let addresses = resolve(&names, self.settings.connect_timeout).await.map_err(unreachable)?;
+                let handshake = |address: SocketAddr| self.handshake(Carrier::Udp(address), address.to_string(), key);
+                let connected = first_to_connect(addresses, handshake).await;
+                connected.map(|connection| (connection, false)).map_err(|failures| self.best_of(failures))
+            }
+            Way::Tunnel(name, route) => {
+                let stream =
+                    Box::pin(route.open()).await.map_err(AttemptError::Tunnel)?.into_std().map_err(unreachable)?;
+                Ok((self.handshake(Carrier::Tunnel(stream), name, key).await?, true))
+            }
+        }
+    }
+
+    /// `address` is what to dial for the same server.
+    async fn handshake(
+        &self,
+        carrier: Carrier,
+        address: String,
+        key: PublicKey,
+    ) -> Result<quinn::Connection, AttemptError> {
+        let mut transport = quic::client_config(ConnectionTimeouts {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         });
+        if matches!(carrier, Carrier::Tunnel(_)) {
+            transport = quic::for_tunnel(transport);
+        }
         let limit = self.settings.connect_timeout;
-        let result = self.connector.connect(address, key, &CLIENT_ALPNS, transport, limit).await;
+        let result = self.connector.connect_over(carrier, key, &CLIENT_ALPNS, transport, limit).await;
         result.map_err(|error| match error {
             HandshakeError::Signer(error) => AttemptError::Signer(error),
             HandshakeError::KeyMismatch(key) => AttemptError::KeyMismatch(address, key),
@@ -64,10 +86,58 @@ impl Dialler {
         })
     }
 
+    /// Prefers an error that came from a node: it explains more than an unreachable address.
+    fn best_of(&self, failures: Vec<AttemptError>) -> AttemptError {
+        // Of the others, the DNS error of an address that this machine cannot use must not hide that of a tunnel.
+        let rank = |failure: &AttemptError| match failure {
+            AttemptError::Tunnel(_) => 1,
+            AttemptError::Unreachable(_) => 2,
+            _ => 0,
+        };
+        failures.into_iter().min_by_key(rank).unwrap_or_else(|| self.timed_out())
+    }
+
+    fn timed_out(&self) -> AttemptError {
+        AttemptError::Unreachable(format!("no connection within {:?}", self.settings.connect_timeout))
+    }
+
     /// Closes the sockets, and waits up to the connect timeout for them to notify their peers.
     pub(crate) async fn close(&self) {
         self.connector.close(self.settings.connect_timeout).await;
     }
+}
+
+/// One way to a node.
+enum Way {
+    /// All of its addresses that have no route.
+    Udp(Vec<String>),
+    /// An address, and its route.
+    Tunnel(String, Route),
+}
+
+/// The ways to a node with the addresses `names`, in their order.
+fn ways_to(names: &[String]) -> Vec<Way> {
+    let mut ways = Vec::new();
+    for name in names {
+        let udp = ways.iter_mut().find(|way| matches!(way, Way::Udp(_)));
+        match (Route::of(name), udp) {
+            (Some(route), _) => ways.push(Way::Tunnel(name.clone(), route)),
+            (None, Some(Way::Udp(names))) => names.push(name.clone()),
+            (None, _) => ways.push(Way::Udp(vec![name.clone()])),
+        }
+    }
+    ways
+}
+
+/// The address that this machine looks up when it dials `name`.
+pub(super) fn first_hop(name: &str) -> String {
+    Route::of(name).map_or_else(|| name.to_owned(), |route| route.first_hop().to_owned())
+}
+
+/// Why there is no connection to `name` when the deadline of a request has come, if more is known than that.
+pub(super) fn pending_cause(name: &str) -> Option<String> {
+    let dns = pending_error(&first_hop(name)).map(|error| error.to_string());
+    dns.or_else(|| Route::of(name).map(|route| format!("no tunnel to {route} before the deadline")))
 }
 
 fn unreachable(reason: impl std::fmt::Display) -> AttemptError {
@@ -81,7 +151,7 @@ pub(super) fn to_attempt_error(error: &ConnectionError) -> AttemptError {
             AttemptError::Protocol("the node reported a protocol violation by this client".to_owned())
         }
         (Some(code), _) => AttemptError::Closed(code),
-        // While requests are pending, only the liveness monitor closes a connection locally.
+        // While requests are pending, only the liveness monitor and the end of a tunnel close a connection locally.
         (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
             AttemptError::Unreachable("the node stopped responding".to_owned())
         }

@@ -152,7 +152,6 @@ impl Client {
         for (address, key) in outdated.take_key_mismatches() {
             let slot = Slot::ZERO;
             let name = "the node".to_owned();
-            let address = address.to_string();
             let unverified = RemoteNode::new(Endpoint { slot, name, address, key }, Vec::new());
             let unverified = RouterNodes::trusted(vec![unverified]);
             let Ok(unverified) = RequestRouter::new(unverified, Arc::clone(&outdated.dialler), outdated.key) else {

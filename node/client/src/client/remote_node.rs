@@ -3,7 +3,6 @@
 //! Invariant: there is at most one connection and one connection attempt at a time. Callers that waited for a failed
 //! attempt share its error instead of repeating it, so any number of callers costs one connect timeout.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -35,7 +34,7 @@ pub(crate) enum AttemptError {
     Protocol(String),
     /// The node at this address presented this key instead of the expected one.
     #[error("it has another key than expected, {1}")]
-    KeyMismatch(SocketAddr, PublicKey),
+    KeyMismatch(String, PublicKey),
     /// The node belongs to the network with this id.
     #[error("it is a node of another ledger, {0}")]
     OtherNetwork(NetworkId),
@@ -45,6 +44,9 @@ pub(crate) enum AttemptError {
     /// The node could not be reached, or the connection was lost.
     #[error("{0}")]
     Unreachable(String),
+    /// The tunnel to the node could not be opened.
+    #[error("{0}")]
+    Tunnel(String),
     /// The client's own signer did not sign the handshake.
     #[error(transparent)]
     Signer(SignerError),
@@ -153,7 +155,7 @@ pub(crate) struct RemoteNode {
     /// Every `host:port` to try, the endpoint's first.
     pub(super) names: Vec<String>,
     /// The address at which a connection attempt last found an unexpected key, and that key.
-    pub(crate) unexpected_key: Mutex<Option<(SocketAddr, PublicKey)>>,
+    pub(crate) unexpected_key: Mutex<Option<(String, PublicKey)>>,
     /// `None` for a client that knows no genesis.
     expected: Option<ExpectedNetwork>,
     link: RwLock<Option<Arc<NodeConnection>>>,
@@ -275,8 +277,8 @@ impl RemoteNode {
                 Ok(connection)
             }
             Err(failure) => {
-                if let AttemptError::KeyMismatch(address, key) = failure {
-                    *self.unexpected_key.lock() = Some((address, key));
+                if let AttemptError::KeyMismatch(address, key) = &failure {
+                    *self.unexpected_key.lock() = Some((address.clone(), *key));
                 }
                 *last_failure = Some((Instant::now(), failure.clone()));
                 Err(failure)

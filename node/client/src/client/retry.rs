@@ -13,7 +13,6 @@ use quipu_crypto::signer::SignerError;
 
 use super::remote_node::AttemptError;
 use crate::protocol::{CloseCode, Rejection, ResponseBody, Unavailable};
-use crate::transport::resolve::DnsError;
 use crate::{ClientError, Endpoint};
 
 /// The result of the latest attempt at one node.
@@ -123,12 +122,12 @@ impl<'a> RetryState<'a> {
     }
 
     /// Records that the deadline interrupted an attempt at `node`. `sent` is whether the request had been sent, and
-    /// `dns` is the error if the node's name has not been resolved.
-    pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
+    /// `cause` is the step of connecting that has not finished, if that is known.
+    pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, cause: Option<String>) {
         self.maybe_accepted |= sent;
         if self.nodes.get(node).is_some_and(|(_, state)| *state == NodeAttemptState::Untried) {
             let what = if sent { "no response" } else { "no connection" };
-            let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
+            let what = cause.filter(|_| !sent).unwrap_or_else(|| format!("{what} before the deadline"));
             self.set_node_state(node, NodeAttemptState::Unreachable(what));
         }
     }
@@ -162,7 +161,7 @@ impl<'a> RetryState<'a> {
             AttemptError::Closed(_) => NodeAttemptState::Unavailable(failure.to_string()),
             AttemptError::KeyMismatch(..) => NodeAttemptState::KeyMismatch(failure.to_string()),
             AttemptError::OtherNetwork(_) => NodeAttemptState::OtherNetwork(failure.to_string()),
-            AttemptError::TimedOut(_) | AttemptError::Unreachable(_) => {
+            AttemptError::TimedOut(_) | AttemptError::Unreachable(_) | AttemptError::Tunnel(_) => {
                 NodeAttemptState::Unreachable(failure.to_string())
             }
         };

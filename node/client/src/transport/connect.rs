@@ -26,7 +26,15 @@ pub async fn first_to_connect<T, E, F>(
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut untried = addresses.into_iter();
+    first_to_succeed(addresses, connect).await
+}
+
+/// The same for any kind of target.
+pub(crate) async fn first_to_succeed<A, T, E, F>(targets: Vec<A>, connect: impl Fn(A) -> F) -> Result<T, Vec<E>>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut untried = targets.into_iter();
     let mut running = FuturesUnordered::new();
     let mut errors = Vec::new();
     loop {

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::connect::OutgoingSockets;
 use super::tls::TlsIdentity;
+use super::tunnel;
 
 /// A timeout is attributed to the signer if a signature has been outstanding for this long.
 const SLOW_SIGNATURE: Duration = Duration::from_millis(250);
@@ -46,6 +47,13 @@ pub enum HandshakeError {
 
 fn setup_error(error: impl std::fmt::Display) -> HandshakeError {
     HandshakeError::Setup(error.to_string())
+}
+
+/// What carries the packets of a handshake.
+pub(crate) enum Carrier {
+    Udp(SocketAddr),
+    /// An open tunnel. It belongs to no runtime yet, because that of an external signer must drive it.
+    Tunnel(std::net::TcpStream),
 }
 
 /// Makes outgoing connections with one identity, and owns their sockets.
@@ -81,6 +89,17 @@ impl Connector {
         transport: TransportConfig,
         limit: Duration,
     ) -> Result<Connection, HandshakeError> {
+        self.connect_over(Carrier::Udp(address), pinned, alpns, transport, limit).await
+    }
+
+    pub(crate) async fn connect_over(
+        &self,
+        carrier: Carrier,
+        pinned: PublicKey,
+        alpns: &[&[u8]],
+        transport: TransportConfig,
+        limit: Duration,
+    ) -> Result<Connection, HandshakeError> {
         if let Some(error) = self.outstanding_for(limit) {
             return Err(HandshakeError::Signer(error));
         }
@@ -94,9 +113,10 @@ impl Connector {
         let (crypto, unexpected_key) = identity.client_offering(pinned, alpns).map_err(setup_error)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(transport));
+        let udp_address = if let Carrier::Udp(address) = carrier { Some(address) } else { None };
         let result = match watched {
-            Some(_) => timeout(limit, self.handshake_on_thread(config, address)).await,
-            None => timeout(limit, handshake(&self.sockets, config, address)).await,
+            Some(_) => timeout(limit, self.handshake_on_thread(config, carrier)).await,
+            None => timeout(limit, handshake(&self.sockets, config, carrier)).await,
         };
         if let Some(error) = watched.as_ref().and_then(|watched| watched.failure.get()) {
             return Err(HandshakeError::Signer(error.clone()));
@@ -106,22 +126,20 @@ impl Connector {
         }
         result.map_err(|_| match self.slow_signer() {
             Some(error) => HandshakeError::Signer(error),
-            None => self.sockets.send_error(address).map_or(HandshakeError::TimedOut(limit), HandshakeError::Setup),
+            None => udp_address
+                .and_then(|address| self.sockets.send_error(address))
+                .map_or(HandshakeError::TimedOut(limit), HandshakeError::Setup),
         })?
     }
 
-    async fn handshake_on_thread(
-        &self,
-        config: ClientConfig,
-        address: SocketAddr,
-    ) -> Result<Connection, HandshakeError> {
+    async fn handshake_on_thread(&self, config: ClientConfig, carrier: Carrier) -> Result<Connection, HandshakeError> {
         let (mut sender, receiver) = oneshot::channel();
         let drive = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Err(error) => drop(sender.send((Err(setup_error(error)), Vec::new()))),
             Ok(runtime) => runtime.block_on(async {
                 let sockets = OutgoingSockets::default();
                 let result = tokio::select! {
-                    result = handshake(&sockets, config, address) => result,
+                    result = handshake(&sockets, config, carrier) => result,
                     () = sender.closed() => Err(HandshakeError::Connection(ConnectionError::LocallyClosed)),
                 };
                 let sockets = sockets.take();
@@ -168,12 +186,19 @@ impl Connector {
 async fn handshake(
     sockets: &OutgoingSockets,
     config: ClientConfig,
-    address: SocketAddr,
+    carrier: Carrier,
 ) -> Result<Connection, HandshakeError> {
-    let connected = sockets.connect(config, address).await;
-    connected
-        .map_err(|error| setup_error(format!("cannot dial {address}: {error}")))?
-        .map_err(HandshakeError::Connection)
+    let connected = match carrier {
+        Carrier::Udp(address) => {
+            let connected = sockets.connect(config, address).await;
+            connected.map_err(|error| setup_error(format!("cannot dial {address}: {error}")))?
+        }
+        Carrier::Tunnel(stream) => {
+            let connecting = stream.try_into().and_then(|stream| tunnel::connect(stream, config, sockets));
+            connecting.map_err(|error| setup_error(format!("the tunnel has ended: {error}")))?.await
+        }
+    };
+    connected.map_err(HandshakeError::Connection)
 }
 
 /// The signer of one handshake. It keeps the error, which quinn would reduce to text.

@@ -38,7 +38,7 @@ const REORDERING_PACKETS: u32 = 128;
 /// quinn passes up to [`MAX_GSO_SEGMENTS`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
 /// datagram above the UDP size limit, and quinn mistakes that for an oversized probe and drops it silently. With jumbo
 /// packets of 8,900 bytes, a burst could therefore stall a connection for seconds.
-const MAX_PACKET_BYTES: u16 = 6_500;
+pub(super) const MAX_PACKET_BYTES: u16 = 6_500;
 /// `MAX_TRANSMIT_SEGMENTS` of quinn 0.11.
 const MAX_GSO_SEGMENTS: u32 = 10;
 /// Requested size of the socket's receive buffer, in bytes.
@@ -101,6 +101,14 @@ pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
 pub fn client_config(timeouts: ConnectionTimeouts) -> TransportConfig {
     let mut config = base_config(timeouts);
     config.receive_window(VarInt::from_u32(PEER_WINDOW)).stream_receive_window(VarInt::from_u32(PEER_WINDOW));
+    config
+}
+
+/// Adapts parameters to a tunnel, in which the largest packets always pass.
+///
+/// Congestion control stays on. It never sees a loss there, so its window only grows, and the kernel sets the rate.
+pub fn for_tunnel(mut config: TransportConfig) -> TransportConfig {
+    config.initial_mtu(MAX_PACKET_BYTES).min_mtu(MAX_PACKET_BYTES).mtu_discovery_config(None);
     config
 }
 

@@ -53,13 +53,19 @@ node:
   keySecret: ""
   # For each pod in order, the HOST:PORT at which others reach it. Default: its Service's name inside the cluster.
   addresses: []
-  # More of node.toml, with any tables. The chart sets listen and operations.listen and, if enabled below, http.listen
-  # and the files of http.tls. It adds its own entries to contacts, http.hosts and http.tokens.
+  # More of node.toml, with any tables. The chart sets listen and operations.listen and, if enabled below, tcp.listen,
+  # http.listen and the files of http.tls. It adds its own entries to contacts, http.hosts and http.tokens.
   config: ""
   # One UDP Service for each node. "{pod}" in an annotation's value stands for the pod's name.
   service:
     type: ClusterIP
     port: 7400
+  # The tunnel port, for `kubectl port-forward` and TCP load balancers. Each node gets the Service POD-tcp.
+  tcp:
+    enabled: false
+    service:
+      type: ClusterIP
+      port: 7600
   # The HTTP API and the explorer, at the Service RELEASE-api.
   http:
     enabled: false

@@ -32,7 +32,8 @@ async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
     let peers = Peers::new(Level::INITIAL);
     let events = InboundSender::PerPeer(QuotaSender::new(move |event, _| events.send(event).is_ok()));
     let settings = NetworkSettings::new(loopback(), Slot(2), network_id());
-    let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo), None).unwrap();
+    let receiver =
+        Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo), Default::default()).unwrap();
     sender.know(peer_at(2, receiver.local_addr().to_string()));
     let session = sender.up().await;
     let frames = || (0..300).flat_map(|n| [heartbeat(n).encode(), refusal().encode(), encode_frame(&clock(n))]);

@@ -92,6 +92,7 @@ impl Devnet {
     /// Opens a session with the network's `client.key`.
     pub(super) fn session(&self) -> Result<Session, CliError> {
         let global = GlobalArgs {
+            tcp_routes: Vec::new(),
             output: crate::output::OutputFormat::Text,
             network: Some(self.dir.clone()),
             contacts: Vec::new(),

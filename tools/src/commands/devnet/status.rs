@@ -12,6 +12,7 @@ use quipu_client::Client;
 use quipu_client::protocol::{
     ClockStatus, DiskStatus, LinkTable, MisbehavingNode, NodeStatus, OrderingEngine, SyncPhase, SyncProgress,
 };
+use quipu_client::transport::tunnel::Route;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
@@ -25,7 +26,7 @@ use super::paths::{Devnet, DevnetNode};
 use super::peers;
 use super::witnesses::DevnetWitnesses;
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::CliError;
+use crate::error::{BLOCKED_UDP_HINT, CliError};
 use crate::output::Output;
 use crate::output::format::{pick, with_fields};
 use crate::output::table::{or_dash, table};
@@ -177,15 +178,27 @@ impl NetworkOverview {
             let result = self.query_nodes(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             let reader = client.reader(timeout);
-            if let Ok(last) = reader.last_block().await {
-                let header = last.block().header();
-                let genesis = session.genesis.block();
-                self.recoveries =
-                    recoveries::up_to(&reader, &genesis, header.membership, header.term).await.unwrap_or_default();
+            match reader.last_block().await {
+                Ok(last) => {
+                    let header = last.block().header();
+                    let genesis = session.genesis.block();
+                    self.recoveries =
+                        recoveries::up_to(&reader, &genesis, header.membership, header.term).await.unwrap_or_default();
+                }
+                Err(error) if self.may_be_cut_off() => output.warn(format!("{error}; {BLOCKED_UDP_HINT}")),
+                Err(_) => {}
             }
             client.close().await;
             result.map(|()| self)
         })
+    }
+
+    /// Whether no node responds, and that may be for another reason than a stopped network on this machine.
+    fn may_be_cut_off(&self) -> bool {
+        let is_local = |node: &NodeOverview| node.local.is_some() && node.address.starts_with("127.");
+        let is_direct = |node: &NodeOverview| Route::of(&node.address).is_none();
+        self.nodes.iter().all(|node| node.status.is_none())
+            && !self.nodes.iter().all(|it| is_local(it) && is_direct(it))
     }
 
     /// Queries all nodes concurrently, also those without a known process: a service manager or a container may be

@@ -148,7 +148,10 @@ impl Doctor {
             Ok(prepared) => {
                 let network = prepared.genesis.name();
                 let listen = prepared.config.listen;
-                Diagnosis::passed("configuration", format!("a node of network '{network}', listens on {listen}"))
+                let tunnels = prepared.extra.tcp.listen().map(|address| format!(", and for tunnels on TCP {address}"));
+                let detail =
+                    format!("a node of network '{network}', listens on {listen}{}", tunnels.unwrap_or_default());
+                Diagnosis::passed("configuration", detail)
             }
             Err(error) => {
                 Diagnosis::failed("configuration", error.to_string(), "fix this first, then run `quipu doctor` again")
@@ -158,6 +161,7 @@ impl Doctor {
         diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));
         diagnoses.extend(host::run_checks(prepared.as_ref().ok(), &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
+            prepared.extra.tcp.routes().install_beside_others();
             let key = peers::node_key(prepared, passphrase, global)?;
             diagnoses.extend(archive::run_check(prepared, &key, running));
             diagnoses.extend(running.then(|| tasks::run_checks(prepared)).into_iter().flatten());

@@ -89,6 +89,7 @@ fn node_config_can_extend_the_tables_that_the_chart_sets() {
         ("/http/tls/key", json!("/etc/quipu/tls/tls.key")),
         ("/http/tokens/0/name", json!("tests")),
         ("/http/tokens/1/name", json!("more")),
+        ("/tcp/listen", json!("0.0.0.0:7600")),
         ("/operations/listen", json!("0.0.0.0:7500")),
         ("/operations/tls/key", json!("own.key")),
     ] {
@@ -377,6 +378,10 @@ impl Release {
             quipu witness get --witnesses witnesses.toml --out cosignatures
             quipu backup create --key admin.key");
         self.sh(&format!("{CURL} --retry 20 https://quipu-api:7443/v1/state/default/order"));
+        let route = |number| {
+            format!(" --tcp-route quipu-node-{number}.ledger.svc.cluster.local:7400=quipu-node-{number}-tcp:7600")
+        };
+        self.sh(&format!("quipu get order{}", String::from_iter((0..3).map(route))));
 
         let monitor = &self.api.list("servicemonitors")[0]["spec"];
         let endpoint = &monitor["endpoints"][0];

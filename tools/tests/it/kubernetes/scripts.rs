@@ -89,10 +89,10 @@ fn the_compose_file_adds_a_gateway_to_a_released_volume_and_publishes_only_on_lo
     assert!(run("quipu gateway token list --dir gateway").contains("trial"));
     assert_eq!(
         run("quipu-node config check --dir node2 >&2; grep ^listen node2/node.toml | cut -d'\"' -f2"),
-        "0.0.0.0:7402\n127.0.0.1:7402\n127.0.0.1:7502\n"
+        "0.0.0.0:7402\n127.0.0.1:7402\n127.0.0.1:7502\n0.0.0.0:7602\n"
     );
 
-    assert!(!COMPOSE.contains("network_mode: host"));
+    assert!(!COMPOSE.contains("network_mode: host") && COMPOSE.contains(":7601-7603:7601-7603 "));
     let (_, ports) = COMPOSE.split_once("\n    ports:\n      - ").unwrap();
     let (ports, _) = ports.split_once("\n  node1:").unwrap();
     assert!(ports.split("\n      - ").all(|port| port.starts_with("127.0.0.1:")), "{ports}");

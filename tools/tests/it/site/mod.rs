@@ -1,5 +1,6 @@
 //! A network whose nodes have chosen addresses and environments, founded with the commands of the manual.
 
+pub(crate) mod hosts;
 pub(crate) mod link;
 
 use std::collections::BTreeMap;

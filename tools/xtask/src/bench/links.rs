@@ -32,13 +32,19 @@ pub(crate) struct LinksOptions {
     /// The workloads, separated by commas.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "writes")]
     workloads: Vec<Workload>,
-    /// The links, as `ROUND_TRIP_MS[:LOSS_PERCENT[:MBITS]]`. `0` is loopback, which is the baseline.
+    /// The links, as `ROUND_TRIP_MS[:LOSS_PERCENT[:MBITS]]`. `0` is loopback. The first is the baseline.
     #[arg(long, value_name = "LINKS", value_delimiter = ',', default_value = "0,50,50:1,150")]
     links: Vec<Link>,
     /// The systems of `writes`.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "raft,paxos,bft,etcd")]
     systems: Vec<System>,
-    /// Their numbers of voters, from 4 to 16.
+    /// How the nodes of `writes` and `snapshot` reach each other. etcd has no `udp`.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "udp,bbr,cubic")]
+    transports: Vec<Transport>,
+    /// The nodes' `timing.election_ms` [default: theirs]. That of etcd is always 1000.
+    #[arg(long, value_name = "MS")]
+    election_ms: Option<u32>,
+    /// The numbers of voters, from 4 to 16.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', default_value = "4", value_parser = clap::value_parser!(u16).range(4..=16))]
     voters: Vec<u16>,
     /// Number of rounds, up to 100.
@@ -73,12 +79,23 @@ enum System {
     Etcd,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Transport {
+    /// QUIC over UDP.
+    Udp,
+    /// TCP with the kernel's BBR. Quipu uses tunnels.
+    Bbr,
+    /// The same with Cubic.
+    Cubic,
+}
+
 /// A measured value.
 enum Figure {
     /// In milliseconds. It is also shown in round trips.
     Latency(f64),
-    /// It is also shown relative to loopback.
+    /// It is also shown relative to the first link.
     Rate(f64),
+    Count(f64),
 }
 
 /// The programs of a run, and its figures.
@@ -104,7 +121,7 @@ impl Bench<'_> {
             }
             for (position, link) in links {
                 for (name, figure) in link.during(&self.slow_link, || turn(self))? {
-                    let (Figure::Latency(value) | Figure::Rate(value)) = figure;
+                    let (Figure::Latency(value) | Figure::Rate(value) | Figure::Count(value)) = figure;
                     println!("round {round}, {link}: {name} {value:.2}");
                     self.figures.entry((name, position)).or_default().push(figure);
                 }
@@ -114,30 +131,29 @@ impl Bench<'_> {
     }
 }
 
-/// Each figure on each link, and the same in round trips or relative to loopback in the same round.
+/// Each figure on each link, and the same in round trips or relative to the first link in the same round.
 fn summary(links: &[Link], figures: &BTreeMap<(String, usize), Vec<Figure>>) -> String {
-    let loopback = links.iter().position(Link::is_loopback);
+    let of_first = format!("of {}", links.first().map(Link::to_string).unwrap_or_default());
     let mut lines = Vec::new();
     for ((name, position), rounds) in figures {
         let Some(link) = links.get(*position) else { continue };
-        let bases = loopback.and_then(|loopback| figures.get(&(name.clone(), loopback)));
+        let bases = figures.get(&(name.clone(), 0)).filter(|_| *position > 0);
         let mut values = Vec::new();
         let mut ratios = Vec::new();
         let mut unit = "";
         for (round, figure) in rounds.iter().enumerate() {
-            let (Figure::Latency(value) | Figure::Rate(value)) = *figure;
+            let (Figure::Latency(value) | Figure::Rate(value) | Figure::Count(value)) = *figure;
             values.push(value);
             let base = match (figure, bases.and_then(|bases| bases.get(round))) {
-                _ if link.is_loopback() => continue,
-                (Figure::Latency(_), _) => (f64::from(link.round_trip_ms), "round trips"),
-                (_, Some(Figure::Rate(base))) => (*base, "of loopback"),
+                (Figure::Latency(_), _) if !link.is_loopback() => (f64::from(link.round_trip_ms), "round trips"),
+                (_, Some(Figure::Rate(base))) => (*base, of_first.as_str()),
                 _ => continue,
             };
             ratios.push(value / base.0);
             unit = base.1;
         }
         let [values, ratios] = [values, ratios].map(|it| median_and_range(&it, 2).unwrap_or_default());
-        lines.push(format!("{name:52} {:18} {values:36} {ratios} {unit}", link.to_string()).trim_end().to_owned());
+        lines.push(format!("{name:60} {:18} {values:36} {ratios} {unit}", link.to_string()).trim_end().to_owned());
     }
     lines.join("\n")
 }
@@ -179,8 +195,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     if !can_run() || setup::prepare(root, Purpose::Etcd, false).is_err() {
         return Ok(Outcome::Skipped("etcd is not installed, or no network namespace with a TUN device can be made"));
     }
-    let arguments =
-        "bench links --workloads writes,readers,snapshot --links 0,20:1 --rounds 1 --seconds 1 --blocks 500";
+    let arguments = "bench links --workloads writes,readers,snapshot --links 0,20:1 --transports udp,cubic --rounds 1 --seconds 1 --blocks 500";
     let mut xtask = Command::new(std::env::current_exe()?);
     command::run(xtask.args(arguments.split(' ')).arg("--programs").arg(programs))?;
     Ok(Outcome::Passed)

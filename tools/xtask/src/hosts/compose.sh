@@ -42,6 +42,8 @@ for number in 1 2 3; do
         $curl localhost:740$number/v1/state/default/greeting | grep hello"
 done
 retry 300 guest "/srv/quipu/quipu --network $volume tx put native hello"
+routes=127.0.0.1:7401=127.0.0.1:7601,127.0.0.1:7402=127.0.0.1:7602,127.0.0.1:7403=127.0.0.1:7603
+retry 300 guest "/srv/quipu/quipu --network $volume tx put tunnel hello --tcp-route $routes"
 for port in 7300 7401 7501; do
     if curl -s --max-time 10 "192.0.2.2:$port" >/dev/null; then fail "another machine reaches port $port"; fi
 done

@@ -31,8 +31,8 @@ pub struct OutgoingSockets {
 struct Sockets {
     ipv4: Option<Current>,
     ipv6: Option<Current>,
-    /// Former sockets that may still have connections.
-    replaced: Vec<Endpoint>,
+    /// Former sockets and tunnels that may still have connections.
+    others: Vec<Endpoint>,
 }
 
 /// The socket for new connections of one IP version.
@@ -74,12 +74,19 @@ impl OutgoingSockets {
         Ok(socket.connect_with(config, address, SERVER_NAME).map_err(io::Error::other)?.await)
     }
 
+    /// Keeps the endpoint of a tunnel for [`Self::take`], as long as it has a connection.
+    pub(crate) fn keep(&self, endpoint: Endpoint) {
+        let mut sockets = self.sockets.lock();
+        sockets.others.retain(|socket| socket.open_connections() > 0);
+        sockets.others.push(endpoint);
+    }
+
     fn socket_for_dial(&self, address: SocketAddr) -> io::Result<Endpoint> {
         let mut sockets = self.sockets.lock();
-        sockets.replaced.retain(|socket| socket.open_connections() > 0);
+        sockets.others.retain(|socket| socket.open_connections() > 0);
         // The old socket stays open until the new one is bound, so the system cannot choose the same port.
         let old = sockets.current(address).take_if(|current| current.dialled.contains(&address));
-        sockets.replaced.extend(old.map(|old| old.endpoint));
+        sockets.others.extend(old.map(|old| old.endpoint));
         let current = self.bind(sockets.current(address), address)?;
         current.dialled.insert(address);
         Ok(current.endpoint.clone())
@@ -129,8 +136,8 @@ impl OutgoingSockets {
 
     /// Takes out the sockets that were bound, so that the caller can close them.
     pub fn take(&self) -> Vec<Endpoint> {
-        let Sockets { ipv4, ipv6, replaced } = std::mem::take(&mut *self.sockets.lock());
-        ipv4.into_iter().chain(ipv6).map(|current| current.endpoint).chain(replaced).collect()
+        let Sockets { ipv4, ipv6, others } = std::mem::take(&mut *self.sockets.lock());
+        ipv4.into_iter().chain(ipv6).map(|current| current.endpoint).chain(others).collect()
     }
 }
 

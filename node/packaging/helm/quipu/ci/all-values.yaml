@@ -5,6 +5,8 @@ node:
     log_format = "json"
     [timing]
     election_ms = 1000
+  tcp:
+    enabled: true
   http:
     enabled: true
     tlsSecret: tls

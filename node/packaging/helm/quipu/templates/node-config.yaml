@@ -4,6 +4,9 @@
 {{- with $config.Error }}{{ fail (print "node.config is not valid TOML: " .) }}{{ end }}
 {{- $listen := .Values.listenAddress }}
 {{- $own := dict "listen" (print $listen ":7400") "contacts" .Values.contacts "operations.listen" (print $listen ":7500") }}
+{{- if (.Values.node.tcp).enabled }}
+{{- $_ := set $own "tcp.listen" (print $listen ":7600") }}
+{{- end }}
 {{- $http := .Values.node.http }}
 {{- if $http.enabled }}
 {{- $service := printf "%s-api" .Release.Name }}

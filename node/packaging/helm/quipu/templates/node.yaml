@@ -12,6 +12,12 @@
 {{- $addresses = printf "%s.%s.svc.%s:%d" $pod $.Release.Namespace $.Values.clusterDomain (int $node.service.port) | append $addresses }}
 ---
 {{ include "quipu.service" (merge (dict "name" $pod "pod" $pod "port" "quic" "service" $node.service) $this) }}
+{{- if ($node.tcp).enabled }}
+{{- /* With --reuse-values, a release of an earlier chart lacks the defaults. */}}
+{{- $service := merge (dict) ($node.tcp.service | default dict) (dict "port" 7600) }}
+---
+{{ include "quipu.service" (merge (dict "name" (print $pod "-tcp") "pod" $pod "port" "tunnel" "service" $service) $this) }}
+{{- end }}
 {{- end }}
 {{- if $node.http.enabled }}
 ---
@@ -76,6 +82,9 @@ spec:
           ports:
             - {name: quic, containerPort: 7400, protocol: UDP}
             - {name: operations, containerPort: 7500}
+            {{- if ($node.tcp).enabled }}
+            - {name: tunnel, containerPort: 7600}
+            {{- end }}
             {{- if $node.http.enabled }}
             - {name: https, containerPort: 7443}
             {{- end }}

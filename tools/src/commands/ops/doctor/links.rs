@@ -7,7 +7,7 @@ use quipu_ledger::quorum::QuorumRule;
 use super::Diagnosis;
 use crate::rpc::connectivity::Connectivity;
 
-const OPEN_PORTS: &str = "open the nodes' UDP ports to each other in both directions";
+const OPEN_PORTS: &str = "open the nodes' UDP ports to each other in both directions, or use tunnels (docs/tunnels.md)";
 
 pub(super) fn run_checks(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> impl Iterator<Item = Diagnosis> {
     [check_links(network, voters, rule), check_engines(network)].into_iter().flatten()

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, maybe_done};
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
+use quipu_client::transport::tunnel::Route;
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::id::TimeMs;
@@ -133,6 +134,7 @@ pub(super) fn run_checks(
     }
     diagnoses.extend(faults.into_iter().flatten());
     diagnoses.extend(others.iter().map(check_peer));
+    diagnoses.extend(check_routes(prepared, &membership));
     diagnoses.extend((!others.is_empty()).then_some(quorum));
     if !others.is_empty() {
         let ahead = others.iter().filter_map(|probe| probe.result.as_ref().ok()?.2);
@@ -318,6 +320,8 @@ fn check_public_address(own: &Node, error: &ReadError, others: &[NodeProbe]) -> 
 fn check_peer(probe: &NodeProbe) -> Diagnosis {
     const CHECK: &str = "peer";
     let Node { name, address, .. } = &probe.node;
+    let route = Route::of(address);
+    let address = route.as_ref().map_or_else(|| address.clone(), |route| format!("{address}, through {route}"));
     match &probe.result {
         Ok((status, round_trip, _)) => {
             let text = format!("{name} at {address}: {}, {:.1} ms away", status.role, round_trip.as_secs_f64() * 1e3);
@@ -334,11 +338,27 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
             Diagnosis::failed(CHECK, format!("{name} at {address} refuses this node: {}", code.meaning()), advice)
         }
         Err(error) => {
-            let advice = "check that it is running, that its name resolves here, and that its UDP port is open in both \
-                 directions";
+            let advice = match route {
+                Some(_) => "check that it is running with tcp.listen in its node.toml, and that its route leads there",
+                None => {
+                    "check that it is running, that its name resolves here, and that its UDP port is open in both \
+                     directions; if UDP is blocked, give it a route in [tcp] of node.toml (see docs/tunnels.md)"
+                }
+            };
             Diagnosis::warning(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
         }
     }
+}
+
+/// Warns of the routes that the node never uses, which are probably mistyped.
+fn check_routes(prepared: &PreparedNode, membership: &Membership) -> Option<Diagnosis> {
+    let listed = membership.nodes.iter().chain(&prepared.genesis.membership().nodes).map(|node| node.address.clone());
+    let contacts = prepared.config.contacts.iter().map(|contact| contact.endpoint().address);
+    let unused = prepared.extra.tcp.routes().except(&Vec::from_iter(listed.chain(contacts)));
+    (!unused.is_empty()).then(|| {
+        let detail = format!("tcp.routes has {}, which is no node's or contact's address", unused.join(", "));
+        Diagnosis::warning("routes", detail, "unless that node is yet to be added, spell it as `quipu node list` does")
+    })
 }
 
 /// Checks the median skew, so that one peer with a wrong clock does not count against this node.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use quipu_testkit::Process;
 
+use super::Transport;
 use crate::command;
 
 /// The address at which a server is reached directly. Both addresses are reserved for documentation.
@@ -84,6 +85,18 @@ pub(super) fn create_device() -> anyhow::Result<()> {
     ip(&format!("address add {NEAR} peer {FAR} dev {DEVICE}"))?;
     // The usual queue of 500 packets would drop bursts while the relay waits for a core.
     ip(&format!("link set {DEVICE} txqueuelen 20000 up")).map(drop)
+}
+
+/// Sets the congestion control of new TCP connections over the link, at both ends. It belongs to the route, because a
+/// namespace may refuse an algorithm as its default.
+pub(super) fn select_algorithm(transport: Transport) -> anyhow::Result<()> {
+    let name = match transport {
+        Transport::Udp => return Ok(()),
+        Transport::Bbr => "bbr",
+        Transport::Cubic => "cubic",
+    };
+    let selected = ip(&format!("route replace {FAR}/32 dev {DEVICE} congctl {name}"));
+    selected.map(drop).with_context(|| format!("load the module tcp_{name}, or leave {name} out of --transports"))
 }
 
 fn ip(arguments: &str) -> anyhow::Result<String> {

@@ -1,5 +1,6 @@
 //! A network whose nodes have far addresses, so that they reach each other over the link.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,8 +9,8 @@ use anyhow::Context as _;
 use quipu_testkit::Process;
 use serde_json::Value;
 
-use super::System;
 use super::link::{FAR, NEAR};
+use super::{System, Transport};
 use crate::bench::network::Network;
 use crate::bench::report::field;
 use crate::command;
@@ -19,6 +20,8 @@ pub(super) struct Voters {
     nodes: Vec<Process>,
     pub(super) network: Network,
     system: System,
+    /// For the port of each voter, its tunnel port.
+    tunnel_ports: BTreeMap<u16, u16>,
     /// The option with which a client reaches the voters directly.
     near: String,
     _folder: tempfile::TempDir,
@@ -26,12 +29,28 @@ pub(super) struct Voters {
 
 impl Voters {
     /// Founds and starts a network, and waits until it has applied a put.
-    pub(super) fn start(quipu: &Path, system: System, count: u16) -> anyhow::Result<Self> {
+    pub(super) fn start(
+        quipu: &Path,
+        system: System,
+        count: u16,
+        transport: Transport,
+        election_ms: Option<u32>,
+    ) -> anyhow::Result<Self> {
         let folder = tempfile::Builder::new().prefix("quipu-links-").tempdir()?;
         let network = Network::new(quipu, folder.path().to_owned());
-        let mut voters = Self { nodes: Vec::new(), network, system, near: String::new(), _folder: folder };
+        let port = || quipu_testkit::reserve_address().port();
+        let ports = Vec::from_iter((0..count).map(|_| (port(), port())));
+        let tunnel_ports = ports.iter().copied().collect();
+        let mut voters =
+            Self { nodes: Vec::new(), network, system, tunnel_ports, near: String::new(), _folder: folder };
         let names = Vec::from_iter((1..=count).map(|number| format!("node{number}")));
-        let mut contacts = names.iter().map(|name| voters.init(name)).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut contacts = Vec::new();
+        for (name, (port, _)) in names.iter().zip(ports) {
+            contacts.push(voters.init(name, port, transport)?);
+            if let Some(election_ms) = election_ms {
+                voters.configure(name, |config| format!("{config}\n[timing]\nelection_ms = {election_ms}\n"))?;
+            }
+        }
         voters.near = format!("--contact {}", contacts.join(","));
         let files = String::from_iter(names.iter().map(|name| format!(" --node {name}/node.pub.toml")));
         let engine = if system == System::Bft { " --engine bft" } else { "" };
@@ -62,6 +81,14 @@ impl Voters {
         Ok(field(leader.with_context(|| format!("no node leads: {status}"))?, "/name"))
     }
 
+    /// The highest term of any voter.
+    pub(super) fn term(&self) -> anyhow::Result<u32> {
+        let status = self.run_near("network status")?;
+        let nodes = status.get("nodes").and_then(Value::as_array).into_iter().flatten();
+        let terms = nodes.filter_map(|node| field(node, "/term").parse().ok());
+        terms.max().with_context(|| format!("no node has a term: {status}"))
+    }
+
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.network.dir.join(name)
     }
@@ -73,15 +100,20 @@ impl Voters {
         daemon
     }
 
-    /// Creates a node's directory, and returns its direct contact.
-    pub(super) fn init(&self, name: &str) -> anyhow::Result<String> {
-        let port = quipu_testkit::reserve_address().port();
+    /// Creates the directory of a node that dials the voters by `transport`, and returns its direct contact.
+    pub(super) fn init(&self, name: &str, port: u16, transport: Transport) -> anyhow::Result<String> {
         let line = format!(
             "init --dir {name} --name {name} --address {FAR}:{port} --listen 0.0.0.0:{port} --operations 127.0.0.1:0"
         );
         command::stdout(self.daemon().args(line.split(' ')))?;
         if self.system == System::Paxos {
             self.configure(name, |config| format!("engine = \"paxos\"\n{config}"))?;
+        }
+        if transport != Transport::Udp {
+            let listen =
+                self.tunnel_ports.get(&port).map(|tcp| format!("listen = '0.0.0.0:{tcp}'")).unwrap_or_default();
+            let routes = Vec::from_iter(self.tunnel_ports.iter().map(|(udp, tcp)| format!("{FAR}:{udp}={FAR}:{tcp}")));
+            self.configure(name, |config| format!("{config}\n[tcp]\nroutes = {routes:?}\n{listen}\n"))?;
         }
         let public: toml::Table = fs::read_to_string(self.path(name).join("node.pub.toml"))?.parse()?;
         let key = public.get("key").and_then(toml::Value::as_str).context("node.pub.toml has no key")?;

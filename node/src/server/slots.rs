@@ -7,21 +7,21 @@ use tokio::sync::oneshot;
 
 use crate::server::client_limits::ClientAddr;
 
-pub(super) struct Slots {
+pub(crate) struct Slots {
     capacity: usize,
     /// Oldest first. Dropping a sender evicts its holder.
     holders: Mutex<Vec<(ClientAddr, oneshot::Sender<()>)>>,
 }
 
 impl Slots {
-    pub(super) fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         let holders = Mutex::default();
         Self { capacity, holders }
     }
 
     /// Takes a slot. If none is free, the address with the most slots loses its oldest. The result resolves when its
     /// holder is evicted in turn, and dropping it frees the slot.
-    pub(super) fn take(&self, address: ClientAddr) -> oneshot::Receiver<()> {
+    pub(crate) fn take(&self, address: ClientAddr) -> oneshot::Receiver<()> {
         let mut holders = self.holders.lock();
         let (evict, evicted) = oneshot::channel();
         holders.retain(|(_, evict)| !evict.is_closed());

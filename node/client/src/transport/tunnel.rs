@@ -1,0 +1,153 @@
+//! QUIC through TCP. A *tunnel* is a TCP connection that carries the packets of one QUIC connection.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | `routes` | Says which addresses are dialled through a tunnel, and opens its TCP connection |
+//! | `proxy` | Asks an HTTP or SOCKS5 proxy for that connection |
+//! | `wire` | The greeting, and the framing of packets |
+//! | `socket` | Presents the TCP connection to quinn as a UDP socket |
+//!
+//! This module ties a tunnel to the life of its QUIC connection: when either ends, so does the other. It holds no handle
+//! of that connection, because dropping the last handle must close it.
+//!
+//! Each tunnel has an endpoint of its own, with a random reset key. With the node's key, it would hand out the tokens that
+//! reset the node's other connections.
+
+#[cfg(feature = "proxy")]
+mod proxy;
+mod routes;
+mod socket;
+mod wire;
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::{ClientConfig, Connecting, Endpoint, ServerConfig, TokioRuntime, VarInt};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::time::timeout;
+
+pub use self::routes::{Route, TcpRouteError, TcpRoutes};
+use self::socket::TunnelSocket;
+use super::connect::OutgoingSockets;
+use super::quic;
+use super::tls::SERVER_NAME;
+
+/// After the TCP connection has ended, how long QUIC gets to process its last packets. One may have the other side's close
+/// code, which a local close would overwrite.
+const LAST_PACKETS_TIME: Duration = Duration::from_millis(100);
+/// After the QUIC connection has ended, how long the tunnel waits for the other side to close too. Closing with unread
+/// data resets TCP, which can lose the last packet.
+const LINGER_TIME: Duration = Duration::from_secs(1);
+
+/// Begins a handshake through `stream`, which is from [`Route::open`]. `sockets` gets the endpoint, to close it.
+///
+/// # Errors
+/// If the stream has already ended.
+pub fn connect(stream: TcpStream, config: ClientConfig, sockets: &OutgoingSockets) -> io::Result<Connecting> {
+    let peer = stream.peer_addr()?;
+    let (tunnel, writer) = Tunnel::new(stream, None)?;
+    tunnel.authorise();
+    let connecting = tunnel.endpoint.connect_with(config, peer, SERVER_NAME).map_err(io::Error::other)?;
+    tunnel.start(writer, sockets);
+    Ok(connecting)
+}
+
+/// Answers the greeting on an accepted `stream`, and waits for the start of a handshake. The result has none if quinn has
+/// refused that. `sockets` gets the endpoint, to close it. The caller must limit the time.
+///
+/// # Errors
+/// If the stream ends first, or is no tunnel.
+pub async fn accept(
+    mut stream: TcpStream,
+    mut config: ServerConfig,
+    sockets: &OutgoingSockets,
+) -> io::Result<(Tunnel, Option<Connecting>)> {
+    wire::read_greeting(&mut stream).await?;
+    stream.write_all(wire::GREETING).await?;
+    // A second handshake takes this one place, and is never accepted.
+    config.max_incoming(1).incoming_buffer_size(socket::UNAUTHORISED_BYTES);
+    // The endpoint comes after the greeting, because it allocates about 200 kB.
+    let (tunnel, writer) = Tunnel::new(stream, Some(config))?;
+    let incoming = tokio::select! {
+        incoming = tunnel.endpoint.accept() => incoming,
+        () = tunnel.socket.ended() => None,
+    };
+    let connecting = incoming.ok_or(io::ErrorKind::UnexpectedEof)?.accept().ok();
+    tunnel.start(writer, sockets);
+    Ok((tunnel, connecting))
+}
+
+/// A handle of a tunnel. Dropping it closes nothing.
+#[derive(Clone, Debug)]
+pub struct Tunnel {
+    endpoint: Endpoint,
+    socket: Arc<TunnelSocket>,
+}
+
+impl Tunnel {
+    fn new(stream: TcpStream, server: Option<ServerConfig>) -> io::Result<(Self, OwnedWriteHalf)> {
+        let (socket, writer) = TunnelSocket::new(stream)?;
+        let runtime = Arc::new(TokioRuntime);
+        let endpoint = Endpoint::new_with_abstract_socket(quic::client_endpoint(), server, socket.clone(), runtime)?;
+        Ok((Self { endpoint, socket }, writer))
+    }
+
+    /// Lifts the limit on the bytes that the other side may send, because its key is known.
+    pub fn authorise(&self) {
+        self.socket.lift_limit();
+    }
+
+    /// Waits until the tunnel is authorised, or its TCP connection is closed.
+    pub async fn authorised_or_closed(&self) {
+        self.socket.limit_lifted().await;
+    }
+
+    /// Closes the tunnel without telling the other side why.
+    pub fn abort(&self) {
+        self.socket.stop_reading();
+        self.endpoint.close(VarInt::from_u32(0), b"");
+    }
+
+    /// Call this once the endpoint has its connection, because the tunnel ends as soon as that has none.
+    fn start(&self, writer: OwnedWriteHalf, sockets: &OutgoingSockets) {
+        sockets.keep(self.endpoint.clone());
+        tokio::spawn(RunningTunnel(self.clone()).run(writer));
+    }
+}
+
+/// Dropping this closes the TCP connection, although handles of the QUIC connection may keep the socket for long.
+struct RunningTunnel(Tunnel);
+
+impl RunningTunnel {
+    async fn run(self, writer: OwnedWriteHalf) {
+        let Tunnel { endpoint, socket } = &self.0;
+        let transfer = async {
+            tokio::select! {
+                () = socket.ended() => {}
+                // After a clean finish, the other side must still end the stream.
+                Err(_) = socket.write_to(writer) => socket.end(),
+            }
+        };
+        let mut transfer = pin!(transfer);
+        tokio::select! {
+            () = endpoint.wait_idle() => {
+                socket.finish();
+                let _unanswered = timeout(LINGER_TIME, transfer).await;
+            }
+            () = &mut transfer => {
+                let _still_open = timeout(LAST_PACKETS_TIME, endpoint.wait_idle()).await;
+            }
+        }
+    }
+}
+
+impl Drop for RunningTunnel {
+    fn drop(&mut self) {
+        self.0.abort();
+        self.0.socket.lift_limit();
+    }
+}
