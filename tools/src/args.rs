@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -102,6 +103,17 @@ impl GlobalArgs {
         routes.with_proxy_from_environment().map_err(|error| {
             CliError::usage(error).hint("correct the variable, or list the hosts of --tcp-route in NO_PROXY")
         })
+    }
+
+    /// Fails if the parser has dropped a `--tcp-route` of `words`. It keeps only those after the last subcommand that has any.
+    pub(crate) fn require_all_routes(&self, words: &[OsString]) -> Result<(), CliError> {
+        let options = words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str()?.split('=').next());
+        if options.filter(|option| *option == "--tcp-route").count() > self.tcp_routes.len() {
+            return Err(
+                CliError::usage("--tcp-route is given both before and after a subcommand").hint("put all at the end")
+            );
+        }
+        Ok(())
     }
 
     /// The seed nodes from all `--contact` options.

@@ -395,6 +395,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             if let Some(timeout) = cli.global.timeout {
                 cli.global.read_budget = cli.command.read_budget(timeout);
             }
+            cli.global.require_all_routes(&args).map_err(|error| output.report_error(&error))?;
             cli.global.tcp_routes().map_err(|error| output.report_error(&error))?.install();
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));

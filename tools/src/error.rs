@@ -38,7 +38,7 @@ pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not 
 pub(crate) const UPGRADE_HINT: &str = "install a later version of Quipu; this is no sign of damage";
 
 pub(crate) const BLOCKED_UDP_HINT: &str =
-    "if UDP is blocked, or only a proxy leads out, use --tcp-route (see docs/tunnels.md)";
+    "if UDP is blocked, or only a proxy leads out, each node needs a working --tcp-route (see docs/tunnels.md)";
 /// The hint for a response that this program does not understand.
 pub(crate) const PROTOCOL_HINT: &str =
     "the node uses a different protocol version; use the quipu binary from the node's release";

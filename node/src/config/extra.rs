@@ -68,16 +68,22 @@ pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), SyntaxErr
     Ok((base, extra))
 }
 
-/// Overwrites the values that look like credentials, and keeps all offsets. No setting takes one, so an S3 key that is
+/// Overwrites the values that may be credentials, and keeps all offsets. Only `tcp.proxy` takes one, so an S3 key that is
 /// pasted into the file is an error, whose line would be quoted in the log.
 fn mask_secrets(text: &str) -> String {
-    let is_secret = |name: &str| {
-        let name = name.to_ascii_lowercase();
-        ["secret", "token", "password"].iter().any(|word| name.contains(word))
-    };
-    let mask = |line: &str| match line.split_once('=') {
-        Some((name, value)) if is_secret(name) => format!("{name}={}", "*".repeat(value.len())),
-        _ => line.to_owned(),
+    let mut is_in_tcp = false;
+    let mask = |line: &str| {
+        if line.trim_start().starts_with('[') {
+            is_in_tcp = line.contains("tcp");
+        }
+        let Some((name, value)) = line.split_once('=') else { return line.to_owned() };
+        let lower = name.to_ascii_lowercase();
+        let has_any = |words: &[&str]| words.iter().any(|word| lower.contains(word));
+        let may_be_proxy = (is_in_tcp || has_any(&["tcp", "proxy"])) && !has_any(&["listen", "routes", "proxy.", "\""]);
+        if may_be_proxy || has_any(&["secret", "token", "password"]) {
+            return format!("{name}={}", "*".repeat(value.len()));
+        }
+        line.to_owned()
     };
     text.split('\n').map(mask).collect::<Vec<_>>().join("\n")
 }

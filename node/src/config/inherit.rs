@@ -83,10 +83,15 @@ impl NodeSettings {
     pub(crate) fn write_to_backup(&self, dir: &Path) -> Result<(), BackupError> {
         // Backups are handed to others.
         let mut settings = self.clone();
-        if let Some(Value::String(url)) = setting(&mut settings.node, "tcp.proxy") {
-            *url = super::tcp::without_credentials(url);
-        }
+        settings.remove_proxy_credentials();
         backup::write_settings(dir, &toml::to_string(&settings).unwrap_or_default())
+    }
+
+    /// Returns whether there is a proxy.
+    fn remove_proxy_credentials(&mut self) -> bool {
+        let Some(Value::String(url)) = setting(&mut self.node, "tcp.proxy") else { return false };
+        *url = super::tcp::without_credentials(url);
+        true
     }
 
     /// The configuration of a new node in `dir` that listens on `listen`. `operations` is the address of its admin
@@ -106,6 +111,10 @@ impl NodeSettings {
             notes.push(
                 "the old node's access tokens are valid here; remove any that have been revoked since".to_owned(),
             );
+        }
+        // Everybody may read the new file.
+        if self.remove_proxy_credentials() {
+            notes.push("tcp.proxy is copied without USER:PASSWORD@; add them if the proxy needs them".to_owned());
         }
         let text = format!("{HEADING}{}", self.node);
         super::parse(&text, &self.dir.join(CONFIG_FILE), dir)?;
@@ -186,12 +195,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_lacks_the_password_of_a_proxy_and_another_node_the_tunnel_port() {
+    fn copies_lack_the_password_of_a_proxy_and_another_node_lacks_the_tunnel_port() {
         let old = tempfile::tempdir().unwrap();
         let text = "listen = '0.0.0.0:7400'\n[tcp]\nlisten = '0.0.0.0:7600'\nproxy = 'http://me:hunter2@gate:1'";
         fs::write(old.path().join(CONFIG_FILE), text).unwrap();
-        NodeSettings::read(old.path()).unwrap().write_to_backup(old.path()).unwrap();
-        let saved = NodeSettings::of_backup(old.path()).unwrap().unwrap();
+        let saved = NodeSettings::read(old.path()).unwrap();
+        saved.write_to_backup(old.path()).unwrap();
+        assert!(fs::read_to_string(old.path().join(SETTINGS_FILE)).unwrap().contains("http://gate:1"));
         let [same, other] =
             [7400, 7401].map(|port| saved.clone().for_node(old.path(), ([0; 4], port).into(), None).unwrap());
         assert!(same.text.contains("\"http://gate:1\"") && same.text.contains(":7600"), "{}", same.text);

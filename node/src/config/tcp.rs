@@ -139,6 +139,12 @@ mod tests {
                 assert!(!printed.contains("hunter2"), "{printed}");
             }
         }
+        for line in
+            ["proxy = {host = 'gate:1', pass = 'hunter2'}", "url = 'me:hunter2@gate:1'", "proxy = 'me:hunter2%40gate"]
+        {
+            let error = read(&format!("[tcp]\n{line}")).unwrap_err();
+            assert!(error.contains("line 5") && !error.contains("hunter2"), "{error}");
+        }
         assert!(read("tcp.proxy = 'ftp://gate'").unwrap_err().contains("tcp.proxy: the proxy's URL must be"));
     }
 }

@@ -24,7 +24,9 @@ pub(super) fn probable_cause(text: &str, offset: usize) -> Option<&'static str> 
     let misplaced_setting = match &*name.to_ascii_lowercase() {
         "engine" => Some("write engine = \"raft\" or engine = \"paxos\", once, above the first [section]"),
         "deny" => Some("write deny = [\"KEY\"], once, above the first [section]"),
-        "proxy" => Some("write the proxy for tunnels as proxy = \"URL\", once, in the section [tcp]"),
+        "proxy" if !line.contains('{') => {
+            Some("write the proxy for tunnels as proxy = \"URL\", once, in the section [tcp]")
+        }
         _ => None,
     };
     position.probable_cause().or(misplaced_setting)

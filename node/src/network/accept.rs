@@ -75,10 +75,10 @@ pub(super) enum Transport {
 
 impl Transport {
     /// Ends those limits. It must come before the connection may open a stream.
-    fn authorise(self) {
+    fn authorise(self, context: &NetworkContext) {
         match self {
             Self::Udp(permit) => drop(permit),
-            Self::Tunnel(tunnel) => tunnel.authorise(),
+            Self::Tunnel(tunnel) => tunnel.authorise(&context.outgoing),
         }
     }
 }
@@ -138,7 +138,7 @@ fn authorise_peer(
     let slot = context.directory.borrow().slot_of(&key);
     match slot {
         Some(slot) if slot < context.settings.slot => {
-            transport.authorise();
+            transport.authorise(context);
             quic::allow_peer_streams(connection);
             Some(slot)
         }
@@ -187,7 +187,7 @@ async fn serve_client(
         close(&connection, CloseCode::Full);
         return;
     };
-    transport.authorise();
+    transport.authorise(context);
     quic::allow_client_stream(&connection);
     if let Some(recovery) = removed_at {
         removed_node::run(context, key, from, recovery, connection).await;

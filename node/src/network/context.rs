@@ -28,7 +28,7 @@ pub(crate) struct NetworkContext {
     /// The listening socket. Peers are usually dialled from it too.
     pub(crate) endpoint: quinn::Endpoint,
     /// Sockets for dialling peers that do not answer the listening socket, or whose IP version it lacks. It also
-    /// keeps the endpoints of all tunnels.
+    /// keeps the endpoints of the authorised tunnels.
     pub(crate) outgoing: Arc<OutgoingSockets>,
     pub(crate) source_ports: SourcePorts,
     pub(crate) directory: watch::Receiver<Arc<ConnectionDirectory>>,

@@ -205,7 +205,8 @@ pub(crate) async fn connect(
     let limit = DIAL_TIMEOUT.max(context.settings.handshake_timeout.mul_f64(0.5));
     let transport = || quic::dial_config(context.timeouts());
     if let Some(route) = Route::of(&peer.address) {
-        let stream = route.open().await.map_err(DialError::Refused)?;
+        let stream =
+            route.open().await.map_err(|reason| DialError::Refused(format!("no tunnel to {route}: {reason}")))?;
         let connect = |config| async { Ok(tunnel::connect(stream, config, &context.outgoing)?.await) };
         let connected = handshake(context, route.to_string(), peer.key, alpns, quic::for_tunnel(transport()), connect);
         return timeout(limit, connected).await.unwrap_or(Err(DialError::NoResponse));

@@ -59,7 +59,7 @@ async fn admit(context: Arc<NetworkContext>, stream: TcpStream, config: ServerCo
         }
     });
     let accepted = tokio::select! {
-        accepted = tunnel::accept(stream, config, &context.outgoing) => accepted,
+        accepted = tunnel::accept(stream, config) => accepted,
         () = &mut must_end => return,
     };
     let Ok((tunnel, connecting)) = accepted.inspect_err(|error| tracing::debug!(%error, "a tunnel did not open"))
@@ -70,8 +70,7 @@ async fn admit(context: Arc<NetworkContext>, stream: TcpStream, config: ServerCo
         tokio::spawn(handle_incoming(Arc::clone(&context), connecting, Transport::Tunnel(tunnel.clone())));
     }
     tokio::select! {
-        biased;
         () = tunnel.authorised_or_closed() => {}
-        () = must_end => tunnel.abort(),
+        () = must_end => tunnel.close_unauthorised(),
     }
 }

@@ -123,7 +123,7 @@ fn an_error_names_the_step_that_has_failed_and_never_a_password() {
     let proxy = |scheme, user, port| format!("{scheme}://{user}:{PASSWORD}@{edge}:{port}");
     let cases = [
         (format!("{a}:7002"), String::new(), "Connection refused".to_owned()),
-        (format!("{a}:7001"), String::new(), format!("no tunnel to TCP {a}:7001")),
+        (format!("{a}:7001"), String::new(), "before the deadline".to_owned()),
         (format!("{edge}:1080"), String::new(), "not a tunnel port".to_owned()),
         ("a.inside:7600".to_owned(), String::new(), "DNS look-up of a.inside".to_owned()),
         ("a.inside:7600".to_owned(), format!("{edge}:3128"), "407 Proxy Authentication Required".to_owned()),
@@ -139,10 +139,14 @@ fn an_error_names_the_step_that_has_failed_and_never_a_password() {
                 hosts.command("client", &format!("get key --timeout 4s --tcp-route a.example:7400={target}"));
             scope.spawn(move || {
                 let message = said(command.env("https_proxy", proxy)).fails(5, "unreachable");
+                assert_has(&message, &format!("through TCP {target}"));
                 assert!(message.contains(&expected) && !message.contains(PASSWORD), "{expected}: {message}");
             });
         }
     });
+    // Further attempts could lock the account.
+    assert_eq!(hosts.site.read_text("3128.log").matches("CONNECT a.inside:7600").count(), 1);
+    hosts.run("client", "--tcp-route a:1=b:1 get key --tcp-route c:1=d:1").complains(2, "both before and after");
     hosts.run("client", "get key --tcp-route a.example=edge:1").complains(2, "is not a route");
     set(&mut hosts, &[("HTTPS_PROXY", &proxy("https", "me", 3128))]);
     let refusal = hosts.run("client", "get key").expect(2).err;
@@ -176,7 +180,9 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     // The older node dials, so it needs the route. It gets that without a restart.
     let doctor = |name| said(hosts.command(name, &format!("doctor {name}")).env("QUIPU_TCP_ROUTES", "")).out;
     wait_until("doctor names the way out", || doctor("a").contains("give it a route"));
-    assert_has(&doctor("a"), "tcp.routes has c.example:7400");
+    let with_own_routes = hosts.doctor("a").out;
+    assert_has(&with_own_routes, "tcp.routes has c.example:7400");
+    assert_has(&with_own_routes, "has a route for b.example:7400, but the node has none");
     hosts.site.configure("a", |config| config.replace("c.example:7400=c.inside:7600", &routes[1]));
     hosts.nodes["a"].signal(rustix::process::Signal::HUP);
     hosts.nodes["a"].wait_for_log(&format!("tunnel=\"TCP {}:7600\"", hosts.hosts["b"].ip));

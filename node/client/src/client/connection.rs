@@ -76,7 +76,7 @@ pub(crate) struct NodeConnection {
     pub(super) network: OnceCell<Option<NetworkId>>,
     /// The term in that status.
     pub(super) term: OnceCell<Term>,
-    is_tunnel: bool,
+    pub(super) is_tunnel: bool,
     outgoing: mpsc::Sender<Bytes>,
     in_flight: Arc<InFlightRequests>,
     permits: Semaphore,

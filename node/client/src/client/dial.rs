@@ -14,7 +14,7 @@ use crate::transport::connect::{first_to_connect, first_to_succeed};
 use crate::transport::connector::{Carrier, Connector, HandshakeError};
 use crate::transport::quic;
 use crate::transport::quic::ConnectionTimeouts;
-use crate::transport::resolve::{pending_error, resolve};
+use crate::transport::resolve::resolve;
 use crate::transport::tls::TlsIdentity;
 use crate::transport::tunnel::Route;
 
@@ -132,12 +132,6 @@ fn ways_to(names: &[String]) -> Vec<Way> {
 /// The address that this machine looks up when it dials `name`.
 pub(super) fn first_hop(name: &str) -> String {
     Route::of(name).map_or_else(|| name.to_owned(), |route| route.first_hop().to_owned())
-}
-
-/// Why there is no connection to `name` when the deadline of a request has come, if more is known than that.
-pub(super) fn pending_cause(name: &str) -> Option<String> {
-    let dns = pending_error(&first_hop(name)).map(|error| error.to_string());
-    dns.or_else(|| Route::of(name).map(|route| format!("no tunnel to {route} before the deadline")))
 }
 
 fn unreachable(reason: impl std::fmt::Display) -> AttemptError {

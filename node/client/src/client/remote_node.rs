@@ -22,6 +22,8 @@ use crate::transport::tls::negotiated_protocol;
 
 /// How often a closing client checks whether it has told a node.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long, besides two round trips, a closing client reads the last packets of a tunnel.
+const TUNNEL_CLOSE_TIME: Duration = Duration::from_millis(20);
 
 /// Why an attempt at one node got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -320,12 +322,18 @@ impl RemoteNode {
     /// Closes this node's connection. The future completes once the packet that tells the node has been sent.
     pub(crate) fn disconnect(&self) -> impl Future<Output = ()> + use<> {
         let link = self.link.write().take().filter(|link| !link.is_closed());
+        // A process that exits with unread data resets TCP, which ends some forwarders.
+        let tunnel = link.as_ref().filter(|link| link.is_tunnel);
+        let linger = tunnel.map(|link| link.connection.rtt().saturating_mul(2).saturating_add(TUNNEL_CLOSE_TIME));
         let closed = link.map(|link| {
             let sent = link.connection.stats().udp_tx.datagrams;
             link.connection.close(quinn::VarInt::from_u32(0), b"");
             (link.connection.clone(), sent)
         });
         async move {
+            if let Some(linger) = linger {
+                tokio::time::sleep(linger).await;
+            }
             loop {
                 tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
                 if (closed.as_ref()).is_none_or(|(connection, sent)| connection.stats().udp_tx.datagrams > *sent) {

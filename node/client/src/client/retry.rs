@@ -13,6 +13,8 @@ use quipu_crypto::signer::SignerError;
 
 use super::remote_node::AttemptError;
 use crate::protocol::{CloseCode, Rejection, ResponseBody, Unavailable};
+use crate::transport::resolve::DnsError;
+use crate::transport::tunnel::Route;
 use crate::{ClientError, Endpoint};
 
 /// The result of the latest attempt at one node.
@@ -122,12 +124,12 @@ impl<'a> RetryState<'a> {
     }
 
     /// Records that the deadline interrupted an attempt at `node`. `sent` is whether the request had been sent, and
-    /// `cause` is the step of connecting that has not finished, if that is known.
-    pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, cause: Option<String>) {
+    /// `dns` is the error if the node's name has not been resolved.
+    pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.maybe_accepted |= sent;
         if self.nodes.get(node).is_some_and(|(_, state)| *state == NodeAttemptState::Untried) {
             let what = if sent { "no response" } else { "no connection" };
-            let what = cause.filter(|_| !sent).unwrap_or_else(|| format!("{what} before the deadline"));
+            let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
             self.set_node_state(node, NodeAttemptState::Unreachable(what));
         }
     }
@@ -302,7 +304,8 @@ impl<'a> RetryState<'a> {
                 NodeAttemptState::Rejected(rejection) => rejection.to_string(),
                 NodeAttemptState::Signer(error) => error.to_string(),
             };
-            format!("{} ({}): {what}", node.name, node.address)
+            let route = Route::of(&node.address).map(|route| format!(", through {route}")).unwrap_or_default();
+            format!("{} ({}{route}): {what}", node.name, node.address)
         };
         self.nodes.iter().map(describe).collect()
     }

@@ -18,13 +18,14 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::dial::Dialler;
-use super::dial::pending_cause;
+use super::dial::first_hop;
 use super::long_poll::linearizable_probe;
 use super::remote_node::{AttemptError, EncodedRequest, RemoteNode};
 use super::retry::{RetryAction, RetryState};
 use crate::ClientError;
 use crate::protocol::{AnyRequestBody, Rejection, RequestBody, ResponseBody};
 use crate::transport::connect::jittered;
+use crate::transport::resolve::pending_error;
 
 /// Initial backoff after a round in which every node failed. It doubles with each round.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
@@ -232,7 +233,7 @@ impl RequestRouter {
             };
             let sent = sent.into_inner();
             let Some(result) = result else {
-                attempts.on_deadline(index, sent, pending_cause(&node.endpoint.address));
+                attempts.on_deadline(index, sent, pending_error(&first_hop(&node.endpoint.address)));
                 return Err(RoutingError::GaveUp);
             };
             // An older node serves the requests that a shortcut replaces, so the client stays with it.
@@ -342,7 +343,7 @@ impl RequestRouter {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
                 None => {
-                    attempts.on_deadline(0, sent, pending_cause(&node.endpoint.address));
+                    attempts.on_deadline(0, sent, pending_error(&first_hop(&node.endpoint.address)));
                     return Err(RoutingError::GaveUp);
                 }
             };

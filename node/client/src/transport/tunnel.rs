@@ -6,6 +6,7 @@
 //! | `proxy` | Asks an HTTP or SOCKS5 proxy for that connection |
 //! | `wire` | The greeting, and the framing of packets |
 //! | `socket` | Presents the TCP connection to quinn as a UDP socket |
+//! | `runtime` | Frees the endpoint of a stranger at once |
 //!
 //! This module ties a tunnel to the life of its QUIC connection: when either ends, so does the other. It holds no handle
 //! of that connection, because dropping the last handle must close it.
@@ -16,6 +17,7 @@
 #[cfg(feature = "proxy")]
 mod proxy;
 mod routes;
+mod runtime;
 mod socket;
 mod wire;
 
@@ -24,13 +26,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{ClientConfig, Connecting, Endpoint, ServerConfig, TokioRuntime, VarInt};
+use quinn::{ClientConfig, Connecting, Endpoint, ServerConfig, VarInt};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::timeout;
 
 pub use self::routes::{Route, TcpRouteError, TcpRoutes};
+use self::runtime::EndpointRuntime;
 use self::socket::TunnelSocket;
 use super::connect::OutgoingSockets;
 use super::quic;
@@ -50,22 +53,18 @@ const LINGER_TIME: Duration = Duration::from_secs(1);
 pub fn connect(stream: TcpStream, config: ClientConfig, sockets: &OutgoingSockets) -> io::Result<Connecting> {
     let peer = stream.peer_addr()?;
     let (tunnel, writer) = Tunnel::new(stream, None)?;
-    tunnel.authorise();
     let connecting = tunnel.endpoint.connect_with(config, peer, SERVER_NAME).map_err(io::Error::other)?;
-    tunnel.start(writer, sockets);
+    tunnel.authorise(sockets);
+    tunnel.start(writer);
     Ok(connecting)
 }
 
-/// Answers the greeting on an accepted `stream`, and waits for the start of a handshake. The result has none if quinn has
-/// refused that. `sockets` gets the endpoint, to close it. The caller must limit the time.
+/// Answers the greeting on an accepted `stream`, and waits for the start of a handshake. The `Connecting` is `None` if
+/// quinn has refused the handshake. The caller must limit the time.
 ///
 /// # Errors
 /// If the stream ends first, or is no tunnel.
-pub async fn accept(
-    mut stream: TcpStream,
-    mut config: ServerConfig,
-    sockets: &OutgoingSockets,
-) -> io::Result<(Tunnel, Option<Connecting>)> {
+pub async fn accept(mut stream: TcpStream, mut config: ServerConfig) -> io::Result<(Tunnel, Option<Connecting>)> {
     wire::read_greeting(&mut stream).await?;
     stream.write_all(wire::GREETING).await?;
     // A second handshake takes this one place, and is never accepted.
@@ -77,7 +76,7 @@ pub async fn accept(
         () = tunnel.socket.ended() => None,
     };
     let connecting = incoming.ok_or(io::ErrorKind::UnexpectedEof)?.accept().ok();
-    tunnel.start(writer, sockets);
+    tunnel.start(writer);
     Ok((tunnel, connecting))
 }
 
@@ -86,19 +85,24 @@ pub async fn accept(
 pub struct Tunnel {
     endpoint: Endpoint,
     socket: Arc<TunnelSocket>,
+    runtime: Arc<EndpointRuntime>,
 }
 
 impl Tunnel {
     fn new(stream: TcpStream, server: Option<ServerConfig>) -> io::Result<(Self, OwnedWriteHalf)> {
         let (socket, writer) = TunnelSocket::new(stream)?;
-        let runtime = Arc::new(TokioRuntime);
-        let endpoint = Endpoint::new_with_abstract_socket(quic::client_endpoint(), server, socket.clone(), runtime)?;
-        Ok((Self { endpoint, socket }, writer))
+        let runtime = Arc::<EndpointRuntime>::default();
+        let endpoint =
+            Endpoint::new_with_abstract_socket(quic::client_endpoint(), server, socket.clone(), runtime.clone())?;
+        Ok((Self { endpoint, socket, runtime }, writer))
     }
 
-    /// Lifts the limit on the bytes that the other side may send, because its key is known.
-    pub fn authorise(&self) {
-        self.socket.lift_limit();
+    /// Lifts the limit on the bytes that the other side may send, because its key is known. `sockets` gets the
+    /// endpoint, to close it.
+    pub fn authorise(&self, sockets: &OutgoingSockets) {
+        if self.socket.lift_limit() {
+            sockets.keep(self.endpoint.clone());
+        }
     }
 
     /// Waits until the tunnel is authorised, or its TCP connection is closed.
@@ -106,15 +110,16 @@ impl Tunnel {
         self.socket.limit_lifted().await;
     }
 
-    /// Closes the tunnel without telling the other side why.
-    pub fn abort(&self) {
-        self.socket.stop_reading();
-        self.endpoint.close(VarInt::from_u32(0), b"");
+    /// Closes the tunnel without telling the other side why, unless it is authorised.
+    pub fn close_unauthorised(&self) {
+        if self.socket.lift_limit() {
+            self.socket.stop_reading();
+            self.runtime.cancel();
+        }
     }
 
     /// Call this once the endpoint has its connection, because the tunnel ends as soon as that has none.
-    fn start(&self, writer: OwnedWriteHalf, sockets: &OutgoingSockets) {
-        sockets.keep(self.endpoint.clone());
+    fn start(&self, writer: OwnedWriteHalf) {
         tokio::spawn(RunningTunnel(self.clone()).run(writer));
     }
 }
@@ -124,7 +129,7 @@ struct RunningTunnel(Tunnel);
 
 impl RunningTunnel {
     async fn run(self, writer: OwnedWriteHalf) {
-        let Tunnel { endpoint, socket } = &self.0;
+        let Tunnel { endpoint, socket, .. } = &self.0;
         let transfer = async {
             tokio::select! {
                 () = socket.ended() => {}
@@ -147,7 +152,50 @@ impl RunningTunnel {
 
 impl Drop for RunningTunnel {
     fn drop(&mut self) {
-        self.0.abort();
-        self.0.socket.lift_limit();
+        self.0.close_unauthorised();
+        self.0.socket.stop_reading();
+        self.0.endpoint.close(VarInt::from_u32(0), b"");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::key::SecretKey;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::transport::tls::TlsIdentity;
+
+    #[tokio::test]
+    async fn a_strangers_endpoint_is_freed_without_waiting_for_the_probe_timeouts() {
+        let key = SecretKey::from_seed([1; 32]);
+        let identity = TlsIdentity::new(&key).unwrap();
+        let mut server = ServerConfig::with_crypto(Arc::new(identity.server(&[b"test"]).unwrap()));
+        let mut slow = quinn::TransportConfig::default();
+        slow.initial_rtt(Duration::from_secs(3_600));
+        server.transport_config(Arc::new(slow));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // The stranger never reads, so the listener measures no shorter round trip.
+        let mut stranger = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let capture = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let client = ClientConfig::new(Arc::new(identity.client(key.public(), b"test").unwrap().0));
+        let dialler = Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+        let _connecting = dialler.connect_with(client, capture.local_addr().unwrap(), SERVER_NAME).unwrap();
+        let mut hello = Vec::with_capacity(2_000);
+        capture.recv_buf(&mut hello).await.unwrap();
+        let mut bytes = wire::GREETING.to_vec();
+        wire::push_packet(&mut bytes, &hello);
+        stranger.write_all(&bytes).await.unwrap();
+
+        let (tunnel, connecting) = accept(listener.accept().await.unwrap().0, server).await.unwrap();
+        let socket = Arc::downgrade(&tunnel.socket);
+        drop((tunnel, stranger));
+        connecting.unwrap().await.unwrap_err();
+        let freed = async {
+            while socket.strong_count() > 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), freed).await.unwrap();
     }
 }

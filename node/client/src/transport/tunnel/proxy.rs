@@ -3,11 +3,14 @@
 //! No message has the proxy's password, or any part of a URL that could not be parsed.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use hyper::{StatusCode, Uri};
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quipu_genesis::text::check_address;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tower::{ServiceExt as _, service_fn};
@@ -17,7 +20,9 @@ use super::TcpRouteError;
 const MAX_URL_BYTES: usize = 2_048;
 /// The limits on the head of an HTTP proxy's answer.
 const MAX_HEAD_BYTES: u64 = 16 * 1024;
-const MAX_HEADERS: usize = 100;
+const MAX_HEADERS: usize = 256;
+/// How long credentials are not sent again after a refusal. Many attempts could lock the user's account.
+const CREDENTIALS_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub(super) struct Proxy {
@@ -26,13 +31,15 @@ pub(super) struct Proxy {
     is_socks: bool,
     /// It has the credentials, and does not print them.
     parsed: Box<Intercept>,
+    /// When and how the proxy has last refused the credentials.
+    refusal: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
 impl Proxy {
     pub(super) fn parse(url: &str) -> Result<Self, TcpRouteError> {
         Self::from_url(url.trim()).ok_or_else(|| {
             let form = "the proxy's URL must be http://HOST:PORT or socks5://HOST:PORT, perhaps with USER:PASSWORD@ before \
-                        the host; percent-encode the special characters of a password, such as @ as %40";
+                        the host; percent-encode the special characters of a password, such as @ as %40; TLS to a proxy is not supported";
             TcpRouteError(form.to_owned())
         })
     }
@@ -55,28 +62,29 @@ impl Proxy {
             address += if is_socks { ":1080" } else { ":80" };
         }
         check_address(&address).ok()?;
-        Some(Self { address, is_socks, parsed: Box::new(parsed) })
+        Some(Self { address, is_socks, parsed: Box::new(parsed), refusal: Arc::default() })
     }
 
-    /// The proxy for `target` according to the variables that `read` gives.
+    /// The proxy in the variables that `read` gives, and the list of its exceptions.
     pub(super) fn from_environment(
-        target: &str,
         read: impl Fn(&str) -> Option<String>,
-    ) -> Result<Option<Self>, TcpRouteError> {
+    ) -> Option<(Result<Self, TcpRouteError>, String)> {
         let first = |names: [&'static str; 2]| {
             names.into_iter().find_map(|name| Some((name, read(name).filter(|value| !value.trim().is_empty())?)))
         };
-        let Some((name, url)) = first(["HTTPS_PROXY", "https_proxy"]) else { return Ok(None) };
+        let (name, url) = first(["HTTPS_PROXY", "https_proxy"])?;
         let exceptions = first(["NO_PROXY", "no_proxy"]).map(|(_, list)| list).unwrap_or_default();
-        // The library's `*` covers only names.
-        let is_off = exceptions.split(',').any(|entry| entry.trim() == "*");
-        let is_loopback = target.parse().is_ok_and(|address: SocketAddr| address.ip().to_canonical().is_loopback());
-        let matcher = Matcher::builder().https("http://proxy").no(format!("localhost,{exceptions}")).build();
-        let is_excepted = target_uri(target).is_ok_and(|uri| matcher.intercept(&uri).is_none());
-        if is_off || is_loopback || is_excepted {
-            return Ok(None);
-        }
-        Self::parse(&url).map(Some).map_err(|error| TcpRouteError(format!("{name}: {error}")))
+        Some((Self::parse(&url).map_err(|error| TcpRouteError(format!("{name}: {error}"))), exceptions))
+    }
+
+    /// The proxy's refusal of the credentials, if that is too recent for another attempt.
+    pub(super) fn recent_refusal(&self) -> Option<String> {
+        self.refusal.lock().clone().filter(|(time, _)| time.elapsed() < CREDENTIALS_PAUSE).map(|(_, message)| message)
+    }
+
+    fn on_refused_credentials(&self, message: String) -> String {
+        *self.refusal.lock() = Some((Instant::now(), message.clone()));
+        message
     }
 
     pub(super) fn address(&self) -> &str {
@@ -100,7 +108,8 @@ impl Proxy {
         let advice = match status {
             _ if status.is_success() => return Ok(stream),
             StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::UNAUTHORIZED => {
-                "its URL needs the right USER:PASSWORD@, and it must accept Basic authentication"
+                let advice = "its URL needs the right USER:PASSWORD@, and it must accept Basic authentication";
+                return Err(self.on_refused_credentials(format!("the proxy answers {status}; {advice}")));
             }
             StatusCode::FORBIDDEN | StatusCode::METHOD_NOT_ALLOWED => "ask its operator to allow this host and port",
             _ => "check that it can reach this host and port",
@@ -120,8 +129,26 @@ impl Proxy {
             socks = socks.with_auth(user.to_owned(), password.to_owned());
         }
         let result = socks.oneshot(target_uri(target)?).await;
-        result.map(TokioIo::into_inner).map_err(|error| format!("the proxy has not connected: {error}"))
+        result.map(TokioIo::into_inner).map_err(|error| match error.to_string() {
+            // The library does not export the error's type.
+            text if text.contains("credentials") || text.contains("auth") => self.on_refused_credentials(
+                "the proxy refuses the credentials, or wants some; its URL needs the right USER:PASSWORD@".to_owned(),
+            ),
+            text => format!("{text}; check that the proxy speaks SOCKS5, and can reach this host and port"),
+        })
     }
+}
+
+/// Whether `target` is on loopback, or matches an entry of `exceptions`, which is the value of `NO_PROXY`.
+pub(super) fn is_excepted(target: &str, exceptions: &str) -> bool {
+    // The library knows neither ports, brackets, spaces nor `*.`, and its `*` covers only names.
+    let port = target.rfind(':').and_then(|colon| target.get(colon..)).unwrap_or_default();
+    let hosts = exceptions.split([',', ' ']).map(|entry| entry.strip_suffix(port).unwrap_or(entry));
+    let hosts = Vec::from_iter(hosts.map(|host| host.strip_prefix("*.").unwrap_or(host).trim_matches(['[', ']'])));
+    let matcher = Matcher::builder().https("http://proxy").no(format!("localhost,{}", hosts.join(","))).build();
+    hosts.contains(&"*")
+        || target.parse().is_ok_and(|address: SocketAddr| address.ip().to_canonical().is_loopback())
+        || target_uri(target).is_ok_and(|uri| matcher.intercept(&uri).is_none())
 }
 
 fn target_uri(target: &str) -> Result<Uri, String> {
@@ -134,17 +161,20 @@ async fn read_status(stream: impl AsyncRead + Unpin) -> Result<StatusCode, Strin
     let mut stream = stream.take(MAX_HEAD_BYTES);
     let mut head = Vec::new();
     loop {
-        if !matches!(stream.read_buf(&mut head).await, Ok(1..)) {
+        let mut headers = vec![httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut response = httparse::Response::new(&mut headers);
+        if let httparse::Status::Complete(length) = response.parse(&head).map_err(|_| not_http())? {
+            let status = response.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or_else(not_http)?;
+            if !status.is_informational() {
+                return Ok(status);
+            }
+            head.drain(..length);
+        } else if !matches!(stream.read_buf(&mut head).await, Ok(1..)) {
             return Err(if head.is_empty() {
                 "the proxy closes the connection unanswered".to_owned()
             } else {
                 not_http()
             });
-        }
-        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
-        let mut response = httparse::Response::new(&mut headers);
-        if response.parse(&head).map_err(|_| not_http())?.is_complete() {
-            return response.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or_else(not_http);
         }
     }
 }
@@ -171,12 +201,13 @@ mod tests {
                 "no_proxy" => Some(exceptions.to_owned()),
                 _ => Some(String::new()),
             };
-            Proxy::from_environment(target, read).map(|proxy| proxy.map(|proxy| proxy.address))
+            let found = Proxy::from_environment(read).filter(|(_, exceptions)| !is_excepted(target, exceptions));
+            found.map(|(proxy, _)| proxy.map(|proxy| proxy.address)).transpose()
         };
         for (url, address) in
             [("gate:3128", "gate:3128"), ("http://u:p@Gate/", "gate:80"), ("socks5h://[::1]", "[::1]:1080")]
         {
-            assert_eq!(proxy("edge.example:1", url, "ample,10.0.0.0/8"), Ok(Some(address.to_owned())));
+            assert_eq!(proxy("edge.example:1", url, "ample,10.0.0.0/8,edge.example:2,"), Ok(Some(address.to_owned())));
         }
         for (target, exceptions) in [
             ("localhost:1", ""),
@@ -185,6 +216,9 @@ mod tests {
             ("edge.example:1", "other, .example"),
             ("10.1.1.1:1", "10.0.0.0/8"),
             ("10.1.1.1:1", "*"),
+            ("edge.example:1", "other *.example"),
+            ("edge.example:1", "edge.example:1"),
+            ("[2001:db8::2]:1", "[2001:db8::2]"),
         ] {
             assert_eq!(proxy(target, "ftp://unusable", exceptions), Ok(None), "{target}");
         }
@@ -201,6 +235,7 @@ mod tests {
             "CONNECT edge:7600 HTTP/1.1\r\nHost: edge:7600\r\nProxy-Authorization: Basic bWU6cEBzcw==\r\n\r\n";
         assert_eq!(request, expected);
         assert!(answered("gate:1", b"HTTP/1.1 403 \r\n\r\n").unwrap_err().contains("403 Forbidden"));
+        answered("gate:1", b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\n").unwrap();
         let endless = [&b"HTTP/1.1 200 OK\r\nName: "[..], &[b'x'; 20_000], b"\r\n\r\n"].concat();
         assert!(answered("gate:1", &endless).unwrap_err().contains("not HTTP"));
     }

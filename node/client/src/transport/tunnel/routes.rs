@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 #[cfg(feature = "proxy")]
-use super::proxy::Proxy;
+use super::proxy::{Proxy, is_excepted};
 use super::wire;
 use crate::transport::connect::first_to_connect;
 use crate::transport::resolve::resolve;
@@ -87,8 +87,11 @@ impl TcpRoutes {
     /// If a route needs the proxy, and its URL is invalid.
     #[cfg(feature = "proxy")]
     pub fn with_proxy_from_environment(mut self) -> Result<Self, TcpRouteError> {
-        for route in self.0.values_mut() {
-            route.proxy = Proxy::from_environment(&route.target, |name| std::env::var(name).ok())?;
+        let Some((proxy, exceptions)) = Proxy::from_environment(|name| std::env::var(name).ok()) else {
+            return Ok(self);
+        };
+        for route in self.0.values_mut().filter(|route| !is_excepted(&route.target, &exceptions)) {
+            route.proxy = Some(proxy.clone()?);
         }
         Ok(self)
     }
@@ -103,6 +106,13 @@ impl TcpRoutes {
     #[doc(hidden)] // For `quipu doctor`.
     pub fn install_beside_others(self) {
         INSTALLED.write().0.extend(self.0);
+    }
+
+    /// Whether `address` has one of these routes.
+    #[doc(hidden)] // For `quipu doctor`.
+    #[must_use]
+    pub fn has(&self, address: &str) -> bool {
+        self.0.contains_key(&normalise(address))
     }
 
     /// The addresses that have a route, except those in `known`.
@@ -169,12 +179,12 @@ impl Route {
     /// Connects, and exchanges the greetings.
     ///
     /// # Errors
-    /// A message that names the route, and the step that has failed.
+    /// A message that names the step that has failed.
     pub async fn open(&self) -> Result<TcpStream, String> {
-        self.run_steps().await.map_err(|reason| format!("no tunnel to {self}: {reason}"))
-    }
-
-    async fn run_steps(&self) -> Result<TcpStream, String> {
+        #[cfg(feature = "proxy")]
+        if let Some(refusal) = self.proxy.as_ref().and_then(Proxy::recent_refusal) {
+            return Err(refusal);
+        }
         let deadline = Instant::now().checked_add(OPEN_TIMEOUT).expect("the timeout is short");
         let late = |what: &str| format!("{what} within {OPEN_TIMEOUT:?}");
         let hop = self.first_hop();

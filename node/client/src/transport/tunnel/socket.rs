@@ -132,8 +132,9 @@ impl TunnelSocket {
         let _sender_is_in_self = self.has_ended.subscribe().wait_for(|has_ended| *has_ended).await.is_ok();
     }
 
-    pub(super) fn lift_limit(&self) {
-        self.is_limited.send_replace(false);
+    /// Returns whether the limit has applied until now.
+    pub(super) fn lift_limit(&self) -> bool {
+        self.is_limited.send_replace(false)
     }
 
     pub(super) async fn limit_lifted(&self) {

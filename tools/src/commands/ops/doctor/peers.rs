@@ -339,7 +339,9 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
         }
         Err(error) => {
             let advice = match route {
-                Some(_) => "check that it is running with tcp.listen in its node.toml, and that its route leads there",
+                Some(_) => {
+                    "check that it is running with tcp.listen in its node.toml, and that its route and any proxy lead there"
+                }
                 None => {
                     "check that it is running, that its name resolves here, and that its UDP port is open in both \
                      directions; if UDP is blocked, give it a route in [tcp] of node.toml (see docs/tunnels.md)"
@@ -350,15 +352,25 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
     }
 }
 
-/// Warns of the routes that the node never uses, which are probably mistyped.
-fn check_routes(prepared: &PreparedNode, membership: &Membership) -> Option<Diagnosis> {
+/// Warns of the routes that only this command has, and of those that the node never uses, which are probably mistyped.
+fn check_routes(prepared: &PreparedNode, membership: &Membership) -> impl Iterator<Item = Diagnosis> {
+    const CHECK: &str = "routes";
+    let routes = prepared.extra.tcp.routes();
+    let peers = membership.nodes.iter().filter(|node| node.incarnation != prepared.incarnation);
+    let missing = peers.map(|node| node.address.as_str()).filter(|it| Route::of(it).is_some() && !routes.has(it));
+    let missing = Vec::from_iter(missing).join(", ");
+    let missing = (!missing.is_empty()).then(|| {
+        let detail = format!("this command has a route for {missing}, but the node has none, and uses UDP");
+        Diagnosis::warning(CHECK, detail, "if UDP is blocked, add it to tcp.routes in node.toml, and reload the node")
+    });
     let listed = membership.nodes.iter().chain(&prepared.genesis.membership().nodes).map(|node| node.address.clone());
     let contacts = prepared.config.contacts.iter().map(|contact| contact.endpoint().address);
-    let unused = prepared.extra.tcp.routes().except(&Vec::from_iter(listed.chain(contacts)));
-    (!unused.is_empty()).then(|| {
-        let detail = format!("tcp.routes has {}, which is no node's or contact's address", unused.join(", "));
-        Diagnosis::warning("routes", detail, "unless that node is yet to be added, spell it as `quipu node list` does")
-    })
+    let unused = routes.except(&Vec::from_iter(listed.chain(contacts))).join(", ");
+    let unused = (!unused.is_empty()).then(|| {
+        let detail = format!("tcp.routes has {unused}, which is no node's or contact's address");
+        Diagnosis::warning(CHECK, detail, "unless that node is yet to be added, spell it as `quipu node list` does")
+    });
+    missing.into_iter().chain(unused)
 }
 
 /// Checks the median skew, so that one peer with a wrong clock does not count against this node.
