@@ -144,7 +144,9 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
             }
             Err(error) => {
                 let is_unanswered = matches!(error, DialError::NoResponse | DialError::CannotSend(_));
-                let next = if is_unanswered { MIN_BACKOFF } else { next_backoff(backoff) };
+                // A tunnel that ends looks unanswered too, but may do so at once.
+                let next =
+                    if is_unanswered && Route::of(&address).is_none() { MIN_BACKOFF } else { next_backoff(backoff) };
                 log_dial_error(slot, &address, &error, &mut logged);
                 next
             }

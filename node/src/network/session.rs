@@ -123,8 +123,8 @@ async fn report_and_drive(
         protocol_level = session.level.0, peer_name = peer_names::get(slot), tunnel = peer.tunnel, "peer is up");
     let close_with = drive(context, peer, session, streams, bulk_connections).await;
     let reason = match session.connection.close_reason() {
-        Some(ConnectionError::LocallyClosed) if peer.tunnel.is_some() && close_with.is_none() => {
-            "closed, or its TCP connection has ended".to_owned()
+        Some(ConnectionError::TimedOut) if peer.tunnel.is_some() => {
+            "timed out, or its TCP connection has ended".to_owned()
         }
         reason => reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string()),
     };

@@ -145,7 +145,7 @@ pub(super) fn to_attempt_error(error: &ConnectionError) -> AttemptError {
             AttemptError::Protocol("the node reported a protocol violation by this client".to_owned())
         }
         (Some(code), _) => AttemptError::Closed(code),
-        // While requests are pending, only the liveness monitor and the end of a tunnel close a connection locally.
+        // While requests are pending, only the liveness monitor closes a connection locally.
         (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
             AttemptError::Unreachable("the node stopped responding".to_owned())
         }

@@ -6,10 +6,10 @@
 //! | `proxy` | Asks an HTTP or SOCKS5 proxy for that connection |
 //! | `wire` | The greeting, and the framing of packets |
 //! | `socket` | Presents the TCP connection to quinn as a UDP socket |
-//! | `runtime` | Frees the endpoint of a stranger at once |
+//! | `runtime` | Ends the QUIC connection when the TCP connection has ended |
 //!
 //! This module ties a tunnel to the life of its QUIC connection: when either ends, so does the other. It holds no handle
-//! of that connection, because dropping the last handle must close it.
+//! of that connection, because dropping the last handle must close it. The connection must have an idle timeout.
 //!
 //! Each tunnel has an endpoint of its own, with a random reset key. With the node's key, it would hand out the tokens that
 //! reset the node's other connections.
@@ -21,16 +21,16 @@ mod runtime;
 mod socket;
 mod wire;
 
+use std::future::pending;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{ClientConfig, Connecting, Endpoint, ServerConfig, VarInt};
+use quinn::{ClientConfig, Connecting, Endpoint, ServerConfig};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 pub use self::routes::{Route, TcpRouteError, TcpRoutes};
 use self::runtime::EndpointRuntime;
@@ -39,9 +39,6 @@ use super::connect::OutgoingSockets;
 use super::quic;
 use super::tls::SERVER_NAME;
 
-/// After the TCP connection has ended, how long QUIC gets to process its last packets. One may have the other side's close
-/// code, which a local close would overwrite.
-const LAST_PACKETS_TIME: Duration = Duration::from_millis(100);
 /// After the QUIC connection has ended, how long the tunnel waits for the other side to close too. Closing with unread
 /// data resets TCP, which can lose the last packet.
 const LINGER_TIME: Duration = Duration::from_secs(1);
@@ -114,7 +111,6 @@ impl Tunnel {
     pub fn close_unauthorised(&self) {
         if self.socket.lift_limit() {
             self.socket.stop_reading();
-            self.runtime.cancel();
         }
     }
 
@@ -130,31 +126,31 @@ struct RunningTunnel(Tunnel);
 impl RunningTunnel {
     async fn run(self, writer: OwnedWriteHalf) {
         let Tunnel { endpoint, socket, .. } = &self.0;
-        let transfer = async {
-            tokio::select! {
-                () = socket.ended() => {}
-                // After a clean finish, the other side must still end the stream.
-                Err(_) = socket.write_to(writer) => socket.end(),
-            }
+        let write = async {
+            // After an error, the reading side ends by itself, once it has read what has arrived.
+            let _failed = socket.write_to(writer).await;
+            socket.finish();
+            pending::<()>().await;
         };
-        let mut transfer = pin!(transfer);
+        let linger = async {
+            endpoint.wait_idle().await;
+            socket.finish();
+            sleep(LINGER_TIME).await;
+        };
         tokio::select! {
-            () = endpoint.wait_idle() => {
-                socket.finish();
-                let _unanswered = timeout(LINGER_TIME, transfer).await;
-            }
-            () = &mut transfer => {
-                let _still_open = timeout(LAST_PACKETS_TIME, endpoint.wait_idle()).await;
-            }
+            () = socket.ended() => {}
+            () = linger => {}
+            () = write => {}
         }
     }
 }
 
 impl Drop for RunningTunnel {
     fn drop(&mut self) {
-        self.0.close_unauthorised();
-        self.0.socket.stop_reading();
-        self.0.endpoint.close(VarInt::from_u32(0), b"");
+        let Tunnel { socket, runtime, .. } = &self.0;
+        socket.stop_reading();
+        socket.lift_limit();
+        runtime.expire_timers();
     }
 }
 
@@ -162,6 +158,7 @@ impl Drop for RunningTunnel {
 mod tests {
     use quipu_crypto::key::SecretKey;
     use tokio::net::TcpListener;
+    use tokio::time::timeout;
 
     use super::*;
     use crate::transport::tls::TlsIdentity;
@@ -193,7 +190,7 @@ mod tests {
         connecting.unwrap().await.unwrap_err();
         let freed = async {
             while socket.strong_count() > 0 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
+                sleep(Duration::from_millis(10)).await;
             }
         };
         timeout(Duration::from_secs(60), freed).await.unwrap();

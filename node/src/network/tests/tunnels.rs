@@ -149,7 +149,7 @@ async fn a_tunnel_carries_one_connection_and_each_ends_with_the_other() {
     first.close(0_u32.into(), b"");
     listener.wait_for_clients(0).await;
 
-    // Neither side has an idle timeout, so only the end of the TCP connection tells them.
+    // The idle timeout is an hour, so only the end of the TCP connection tells them.
     let forwarder = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut inner = TcpStream::connect(listener.address).await.unwrap();
     let listener = Listener { address: forwarder.local_addr().unwrap(), ..listener };

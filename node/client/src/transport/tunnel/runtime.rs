@@ -1,35 +1,55 @@
-//! A runtime for quinn from which the task of an endpoint can be cancelled.
+//! A runtime for quinn whose clock can skip ahead, which is how the end of a tunnel reaches its QUIC connection.
 //!
-//! quinn keeps a closed connection and its endpoint for three probe timeouts, which the other side can stretch to almost a
-//! minute. Strangers could so fill the memory without holding a tunnel open.
+//! An open connection then times out. A closed one keeps the other side's close code, which a local close would overwrite.
+//! It also frees its memory at once, and not after three probe timeouts, which a stranger can stretch to almost a minute.
 
 use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
-use tokio::task::AbortHandle;
+use tokio::sync::watch;
+
+const SKIP: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The runtime of one endpoint.
 #[derive(Debug, Default)]
 pub(super) struct EndpointRuntime {
-    /// The endpoint spawns its own task first, and then those of its connections.
-    first_task: OnceLock<AbortHandle>,
+    /// How far the clock is ahead, in units of [`SKIP`]. Unless it is zero, it grows with each reading, because a packet that
+    /// quinn sends may start the idle timer again.
+    skips: AtomicU32,
+    /// Wakes quinn's tasks.
+    expiry: watch::Sender<()>,
 }
 
 impl EndpointRuntime {
-    /// Ends the endpoint's task. Its connection then fails at once, and wakes its users.
-    pub(super) fn cancel(&self) {
-        self.first_task.get().inspect(|task| task.abort());
+    /// Makes every timer of the endpoint expire, from now on.
+    pub(super) fn expire_timers(&self) {
+        self.skips.fetch_max(1, Ordering::Relaxed);
+        self.expiry.send_replace(());
     }
 }
 
 impl Runtime for EndpointRuntime {
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        let task = tokio::spawn(future);
-        self.first_task.get_or_init(|| task.abort_handle());
+    fn now(&self) -> Instant {
+        let next = |skips: u32| (skips > 0).then(|| skips.saturating_add(1));
+        let skips = self.skips.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or(0);
+        let now = TokioRuntime.now();
+        now.checked_add(SKIP.saturating_mul(skips)).unwrap_or(now)
+    }
+
+    fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        let mut expiry = self.expiry.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = &mut task => {}
+                // quinn compares its timers with the clock whenever its task is polled.
+                _ = expiry.changed() => task.await,
+            }
+        });
     }
 
     fn new_timer(&self, deadline: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -38,9 +58,5 @@ impl Runtime for EndpointRuntime {
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         TokioRuntime.wrap_udp_socket(socket)
-    }
-
-    fn now(&self) -> Instant {
-        TokioRuntime.now()
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct TunnelSocket {
     queue_changed: Notify,
     /// Whether [`UNAUTHORISED_BYTES`] applies.
     is_limited: watch::Sender<bool>,
-    /// Whether either direction has failed, or the other side has closed its own.
+    /// Whether reading has stopped. quinn has every earlier packet by then.
     has_ended: watch::Sender<bool>,
 }
 
@@ -117,15 +117,10 @@ impl TunnelSocket {
         self.queue_changed.notify_one();
     }
 
-    /// Records that the TCP connection is of no more use. What has arrived can still be read.
-    pub(super) fn end(&self) {
-        self.finish();
-        self.has_ended.send_replace(true);
-    }
-
     pub(super) fn stop_reading(&self) {
         drop(self.reader.lock().take());
-        self.end();
+        self.finish();
+        self.has_ended.send_replace(true);
     }
 
     pub(super) async fn ended(&self) {
