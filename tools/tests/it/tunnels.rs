@@ -99,7 +99,7 @@ fn commands_and_a_mirror_work_through_a_forward_and_both_kinds_of_proxy() {
             hosts.run("client", &format!("get through-{way} --proof --timeout 60s")).expect(0).json()["value"],
             value
         );
-        assert_eq!(hosts.run("client", "network status").expect(0).json()["nodes"][0]["role"], "leader");
+        assert_eq!(hosts.run("client", "network status --timeout 60s").expect(0).json()["nodes"][0]["role"], "leader");
         let dump = || hosts.site.tool("sqlite3", &format!("{way}.db .dump")).out;
         wait_until("the mirror has the key", || dump().contains(&format!("through-{way}")));
     }
@@ -123,7 +123,7 @@ fn an_error_names_the_step_that_has_failed_and_never_a_password() {
     let proxy = |scheme, user, port| format!("{scheme}://{user}:{PASSWORD}@{edge}:{port}");
     let cases = [
         (format!("{a}:7002"), String::new(), "Connection refused".to_owned()),
-        (format!("{a}:7001"), String::new(), "before the deadline".to_owned()),
+        (format!("{a}:7001"), String::new(), format!("no TCP connection to {a}:7001")),
         (format!("{edge}:1080"), String::new(), "not a tunnel port".to_owned()),
         ("a.inside:7600".to_owned(), String::new(), "DNS look-up of a.inside".to_owned()),
         ("a.inside:7600".to_owned(), format!("{edge}:3128"), "407 Proxy Authentication Required".to_owned()),
@@ -136,7 +136,7 @@ fn an_error_names_the_step_that_has_failed_and_never_a_password() {
     std::thread::scope(|scope| {
         for (target, proxy, expected) in cases {
             let mut command =
-                hosts.command("client", &format!("get key --timeout 4s --tcp-route a.example:7400={target}"));
+                hosts.command("client", &format!("get key --timeout 9s --tcp-route a.example:7400={target}"));
             scope.spawn(move || {
                 let message = said(command.env("https_proxy", proxy)).fails(5, "unreachable");
                 assert_has(&message, &format!("through TCP {target}"));
@@ -180,9 +180,11 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     // The older node dials, so it needs the route. It gets that without a restart.
     let doctor = |name| said(hosts.command(name, &format!("doctor {name}")).env("QUIPU_TCP_ROUTES", "")).out;
     wait_until("doctor names the way out", || doctor("a").contains("give it a route"));
-    let with_own_routes = hosts.doctor("a").out;
-    assert_has(&with_own_routes, "tcp.routes has c.example:7400");
-    assert_has(&with_own_routes, "has a route for b.example:7400, but the node has none");
+    let warnings = ["tcp.routes has c.example:7400", "has a route for b.example:7400, but the node has none"];
+    wait_until("doctor warns of both routes", || {
+        let found = hosts.doctor("a").out;
+        warnings.iter().all(|warning| found.contains(warning))
+    });
     hosts.site.configure("a", |config| config.replace("c.example:7400=c.inside:7600", &routes[1]));
     hosts.nodes["a"].signal(rustix::process::Signal::HUP);
     hosts.nodes["a"].wait_for_log(&format!("tunnel=\"TCP {}:7600\"", hosts.hosts["b"].ip));

@@ -17,8 +17,7 @@ use quipu_ledger::quorum::QuorumRule;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::dial::Dialler;
-use super::dial::first_hop;
+use super::dial::{Dialler, first_hop};
 use super::long_poll::linearizable_probe;
 use super::remote_node::{AttemptError, EncodedRequest, RemoteNode};
 use super::retry::{RetryAction, RetryState};

@@ -42,6 +42,7 @@ fn released_clients_use_their_own_parts_as_hosted_members_of_released_nodes() {
 fn supply(network: &Network) {
     let euro = "--asset EUR --namespace cash";
     network.ok_all(&[
+        "network upgrade",
         "namespace add cash --policy assets --writers everyone",
         "asset define EUR --decimals 0 --namespace cash",
     ]);
