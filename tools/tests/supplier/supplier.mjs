@@ -17,8 +17,13 @@ async function first(count, items) {
 const column = (items, field) => items.map((item) => item[field]);
 
 assert.deepEqual(column(await first(9, client.scan("", { namespace: "orders" })), "key"), [`${name}/1`]);
-const [event] = await first(1, client.watch({ namespace: "orders", from: "1" }));
-assert.deepEqual(column(event.data.operations, "key"), [`${name}/1`]);
+let operations;
+// The block of a rival's order may come first.
+for await (const { data } of client.watch({ namespace: "orders", from: "1" })) {
+  operations = data.operations;
+  if (operations) break;
+}
+assert.deepEqual(column(operations, "key"), [`${name}/1`]);
 const payments = column(await first(2, euro.payments({ payee: name, from: "1" })), "payment");
 assert.deepEqual(column(payments, "id"), ids.split(","));
 assert.deepEqual(column(await first(9, euro.statement(name)), "id"), ids.split(","));
