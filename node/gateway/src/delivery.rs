@@ -9,6 +9,7 @@
 //!
 //! The store is one gateway's. Several gateways agree through [markers](marker).
 
+mod database;
 mod group_commit;
 mod key;
 mod locks;

@@ -3,15 +3,17 @@
 //! The transactions of a batch are also resumed together, so they tend to share a block. A block costs the nodes far more than
 //! a transaction does, so under load the thread waits for the end of a burst, even if the disk is fast.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rocksdb::{DB, WriteBatch, WriteOptions};
+use rocksdb::{WriteBatch, WriteOptions};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::database::Database;
 use super::key::Key;
 use super::locks::{Lock, Locks};
 use crate::log;
@@ -26,18 +28,20 @@ const PAUSE_PER_WRITE: Duration = Duration::from_micros(4);
 const MAX_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSES: usize = 25;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a failing store is opened again. Each time replays its WAL, and reads wait for that.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A queued record.
 pub(super) struct Put {
     pub(super) key: Key,
     pub(super) value: Vec<u8>,
     /// Present if the caller waits for an fsync.
-    pub(super) synced: Option<oneshot::Sender<Result<(), rocksdb::Error>>>,
+    pub(super) synced: Option<oneshot::Sender<Result<(), Arc<io::Error>>>>,
     pub(super) _lock: Option<Lock>,
 }
 
 pub(super) struct GroupCommit {
-    pub(super) database: Arc<DB>,
+    pub(super) database: Arc<Database>,
     pub(super) locks: Locks,
     pub(super) is_failing: Arc<AtomicBool>,
     pub(super) runtime: Handle,
@@ -46,10 +50,16 @@ pub(super) struct GroupCommit {
 impl GroupCommit {
     /// Writes batches until the queue is closed and empty.
     pub(super) fn run(&self, queue: &Receiver<Put>) {
+        let mut reopened_at: Option<Instant> = None;
         loop {
+            if self.is_failing.load(Ordering::Relaxed) && reopened_at.is_none_or(|at| at.elapsed() >= REOPEN_INTERVAL) {
+                // If the disk still fails, so do the next writes, and their requests report it.
+                let _still_failing = self.database.reopen();
+                reopened_at = Some(Instant::now());
+            }
             match queue.recv_timeout(PROBE_INTERVAL) {
                 Ok(first) => self.write(collect(first, queue, self.locks.count(), std::thread::sleep)),
-                // RocksDB resumes by itself when there is space again. An empty batch shows whether it has.
+                // An empty batch shows whether the store works again.
                 Err(RecvTimeoutError::Timeout) if self.is_failing.load(Ordering::Relaxed) => self.write(Vec::new()),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -69,7 +79,7 @@ impl GroupCommit {
             batch.put(put.key.0, &put.value);
         }
         options.set_sync(puts.iter().any(|put| put.synced.is_some()));
-        let result = self.database.write_opt(batch, &options);
+        let result = self.database.with(|open| open.write_opt(batch, &options)).map_err(Arc::new);
         self.is_failing.store(result.is_err(), Ordering::Relaxed);
         let waiting = Vec::from_iter(puts.into_iter().filter_map(|put| put.synced));
         if !waiting.is_empty() {

@@ -15,12 +15,13 @@ use std::time::Duration;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, CompactionDecision, DB, DBCompressionType, DBRecoveryMode, LogLevel,
+    BlockBasedIndexType, BlockBasedOptions, Cache, CompactionDecision, DBCompressionType, DBRecoveryMode, LogLevel,
     Options, ReadOptions, ReadTier,
 };
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::database::Database;
 use super::group_commit::{GroupCommit, Put};
 use super::key::Key;
 use super::locks::{Lock, Locks};
@@ -51,13 +52,15 @@ enum OpenError {
     UnknownFormat,
     #[error("{0}. If you remove the directory, a repeated request can be executed again")]
     Database(#[from] rocksdb::Error),
+    #[error("{0}. If you remove the directory, a repeated request can be executed again")]
+    Unreadable(io::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 #[derive(Debug)]
 pub(super) struct Store {
-    pub(super) database: Arc<DB>,
+    pub(super) database: Arc<Database>,
     pub(super) locks: Locks,
     retention: Duration,
     /// Whether the latest write has failed.
@@ -93,8 +96,8 @@ impl Store {
             TryLockError::WouldBlock => OpenError::InUse,
             TryLockError::Error(error) => error.into(),
         })?;
-        let database = Arc::new(DB::open(&options(retention), dir)?);
-        match database.get(IDENTITY_KEY)? {
+        let database = Arc::new(Database::open(dir, options(retention))?);
+        match database.with(|open| open.get(IDENTITY_KEY)).map_err(OpenError::Unreadable)? {
             Some(identity) => match String::from_utf8_lossy(&identity).strip_prefix(FORMAT) {
                 Some(found) if found == network.to_string() => {}
                 Some(found) => return Err(OpenError::OtherNetwork(found.escape_debug().to_string())),
@@ -102,7 +105,7 @@ impl Store {
             },
             None => {
                 File::open(dir.join(".."))?.sync_all()?;
-                database.put(IDENTITY_KEY, format!("{FORMAT}{network}"))?;
+                database.with(|open| open.put(IDENTITY_KEY, format!("{FORMAT}{network}")))?;
             }
         }
         let (queue, puts) = mpsc::channel();
@@ -127,11 +130,11 @@ impl Store {
         // Most keys are new, which the cached Bloom filters show without blocking.
         let mut cached = ReadOptions::default();
         cached.set_read_tier(ReadTier::BlockCache);
-        let value = match self.database.get_opt(key, &cached) {
-            Ok(value) => value,
-            Err(_) => {
+        let value = match self.database.try_with(|open| open.get_opt(key, &cached)) {
+            Some(value) => value,
+            None => {
                 let database = Arc::clone(&self.database);
-                tokio::task::spawn_blocking(move || database.get(key)).await?.map_err(io::Error::other)?
+                tokio::task::spawn_blocking(move || database.with(|open| open.get(key))).await??
             }
         };
         let record = value.as_deref().map(Record::decode).transpose().map_err(io::Error::other)?;

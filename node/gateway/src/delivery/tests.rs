@@ -66,10 +66,13 @@ async fn expired_records_are_ignored_and_then_removed() {
         let mut record = Record::new([0; 32], state);
         record.written_at -= HOUR * hours.into();
         store.put(key, &record).await.unwrap();
-        store.database.flush().unwrap();
+        store.database.with(rocksdb::DB::flush).unwrap();
         assert_eq!(store.get(key).await.unwrap(), is_kept.then_some(record));
-        store.database.compact_range::<&[u8], &[u8]>(None, None);
-        assert_eq!(store.database.get(key.0).unwrap().is_some(), is_kept);
+        let compacted = store.database.with(|open| {
+            open.compact_range::<&[u8], &[u8]>(None, None);
+            open.get(key.0)
+        });
+        assert_eq!(compacted.unwrap().is_some(), is_kept);
     }
 }
 
@@ -95,9 +98,30 @@ async fn a_store_that_is_in_use_foreign_or_damaged_is_refused_but_a_torn_write_i
 
     let store = open(NETWORK).unwrap();
     assert_eq!(store.get(Key([7; 32])).await.unwrap(), Some(record));
-    store.database.put("identity", "format 2").unwrap();
+    store.database.with(|open| open.put("identity", "format 2")).unwrap();
     drop(store);
     assert!(open(NETWORK).unwrap_err().contains("format is unknown"));
+}
+
+/// Regression: after any error but ENOSPC, the store refused writes until the gateway was restarted.
+#[tokio::test]
+async fn a_store_takes_writes_again_once_its_disk_does_and_keeps_its_keys() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("store");
+    let away = home.path().join("away");
+    let store = Store::open(&dir, NETWORK, HOUR).unwrap();
+    let record = Record::new([0; 32], answered());
+    store.put(Key([1; 32]), &record).await.unwrap();
+    fs::rename(&dir, &away).unwrap();
+    store.database.with(rocksdb::DB::flush).unwrap_err();
+    store.put(Key([2; 32]), &record).await.unwrap_err();
+    assert!(store.is_failing());
+    assert_eq!(store.get(Key([1; 32])).await.unwrap().as_ref(), Some(&record), "reads go on");
+
+    fs::rename(&away, &dir).unwrap();
+    quipu_testkit::wait_until("the store works again", || !store.is_failing());
+    store.put(Key([2; 32]), &record).await.unwrap();
+    assert_eq!(store.get(Key([1; 32])).await.unwrap(), Some(record));
 }
 
 /// A gateway wrote the fixture, and was then killed. If this fails, fix the product, and do not regenerate the fixture.
