@@ -128,17 +128,17 @@ impl GenesisDocument {
     /// Writes the document to a new file.
     ///
     /// # Errors
-    /// Fails if the file already exists, or on an I/O error.
+    /// Fails if the file already exists or would be too large to read, or on an I/O error.
     pub fn write(&self, path: &Path) -> Result<(), FileError> {
-        file::create(path, &self.to_toml())
+        file::create(path, &file::readable(path, self.to_toml())?)
     }
 
     /// Atomically overwrites the file at `path`. Use it only to save added signatures.
     ///
     /// # Errors
-    /// Fails on an I/O error. The file is never left partly written.
+    /// Fails if the file would be too large to read, or on an I/O error. The file is never left partly written.
     pub fn replace(&self, path: &Path) -> Result<(), FileError> {
-        file::replace(path, &self.to_toml())
+        file::replace(path, &file::readable(path, self.to_toml())?)
     }
 
     /// Returns all problems in the network definition. Signatures are not checked.

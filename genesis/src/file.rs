@@ -114,6 +114,19 @@ pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
     atomic_file::replace(path, text.as_bytes()).map_err(|source| write_error(path, source))
 }
 
+/// Returns `text`, unless [`read`] would refuse it as the file `path`.
+pub(crate) fn readable(path: &Path, text: String) -> Result<String, FileError> {
+    if text.len() <= MAX_FILE_BYTES {
+        return Ok(text);
+    }
+    let advice = format!(
+        "it would have {} bytes, and the limit is {MAX_FILE_BYTES}; list fewer members, and add the others once the \
+         network runs",
+        text.len()
+    );
+    Err(FileError::Io { path: path.to_owned(), action: "write", source: io::Error::other(advice) })
+}
+
 fn write_error(path: &Path, source: io::Error) -> FileError {
     match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },

@@ -193,8 +193,8 @@ impl OrganisationFile {
     /// Writes the organisation file to a new file at `path`.
     ///
     /// # Errors
-    /// Fails if the file already exists, or on an I/O error.
+    /// Fails if the file already exists or would be too large to read, or on an I/O error.
     pub fn write(&self, path: &Path) -> Result<(), FileError> {
-        file::create(path, &self.to_toml())
+        file::create(path, &file::readable(path, self.to_toml())?)
     }
 }

@@ -29,6 +29,21 @@ fn a_written_document_reads_back_the_same() {
 }
 
 #[test]
+fn a_document_that_could_not_be_read_back_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let [kept, new] = ["kept.toml", "new.toml"].map(|name| dir.path().join(name));
+    signed().write(&kept).unwrap();
+    let mut large = signed();
+    large.name = "n".repeat(1 << 20);
+    for error in [large.write(&new), large.replace(&kept)].map(Result::unwrap_err) {
+        let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+        assert!(format!("{error}: {cause}").contains("the limit is 1048576; list fewer members"), "{error}");
+    }
+    assert!(!new.exists());
+    assert_eq!(GenesisDocument::read(&kept).unwrap(), signed());
+}
+
+#[test]
 fn an_odd_name_is_still_valid_toml() {
     let mut document = unsigned();
     document.name = "tab\t\"quote\" 'single' \\ \n new line # no comment \u{1} é".to_owned();

@@ -20,9 +20,9 @@ use quipu_ledger::verify::FindingKind;
 use self::draft::{Draft, DraftBlock};
 use self::frames::{Frames, ReadBlock};
 use crate::archive::Archive;
-use crate::backend::SegmentUpload;
+use crate::backend::{MAX_LISTED, SegmentUpload};
 use crate::error::{ArchiveError, at_block};
-use crate::name::SegmentName;
+use crate::name::{SegmentLength, SegmentName};
 use crate::reader::{SegmentReader, check_neighbours};
 use crate::seal::{FollowingBlock, MAX_SEAL_BLOCKS, Seal};
 use crate::segment::format::{self, FrameEntry, TITLE};
@@ -323,6 +323,7 @@ impl ArchiveWriter {
     fn store(&mut self, last: Height, seal: Seal) -> Result<(), ArchiveError> {
         let first = self.archive.segment_length().segment_of(last).first;
         let name = SegmentName { first, last };
+        check_listable(first, self.archive.segment_length())?;
         let versions = self.archive.versions_of(name)?;
         let longest = versions.iter().copied().max();
         // This also keeps a node of another chain from replacing a short segment.
@@ -438,5 +439,28 @@ impl ArchiveWriter {
         }
         self.counted_at = Instant::now();
         Ok(())
+    }
+}
+
+/// Fails if readers could not list an archive that has the segment which starts at `first`.
+fn check_listable(first: Height, length: SegmentLength) -> Result<(), ArchiveError> {
+    // The rest is for the manifest, and for shorter versions of segments that are not deleted yet.
+    let max_segments = u64::try_from(MAX_LISTED - 1000).unwrap_or(u64::MAX);
+    if first.get() < max_segments.saturating_mul(length.get()) {
+        return Ok(());
+    }
+    Err(ArchiveError::Settings(format!(
+        "the archive is full: it has {max_segments} segments of {length} blocks; start a new one with longer segments"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_takes_no_more_segments_than_a_reader_lists() {
+        let fits = |first, length| check_listable(Height(first), SegmentLength::new(length).unwrap()).is_ok();
+        assert_eq!([fits(9_998_999, 1), fits(9_999_000, 1), fits(9_999_000, 2)], [true, false, true]);
     }
 }

@@ -152,7 +152,12 @@ impl BackupManifest {
         sync(&dir.join(STORE_DIR))?;
         let path = dir.join(MANIFEST_FILE);
         let options = WriteOptions { durability: SyncMode::Contents, ..WriteOptions::default() };
-        atomic_file::write(&path, self.encode().as_bytes(), options).map_err(io_error_at(&path))?;
+        let text = self.encode();
+        // A backup that no reader accepts must not look complete.
+        if let Err(error) = Self::decode(text.as_bytes()) {
+            return Err(BackupError::Manifest { path, error });
+        }
+        atomic_file::write(&path, text.as_bytes(), options).map_err(io_error_at(&path))?;
         sync(dir)
     }
 
@@ -240,7 +245,9 @@ impl<'p> ProgressCounter<'p> {
 /// Copies a file to `sink` and returns its length and hash.
 fn copy_and_hash(path: &Path, sink: &mut impl Write, counter: &mut ProgressCounter<'_>) -> io::Result<FileRecord> {
     let mut file = File::open(path)?;
-    let mut buffer = vec![0; READ_BUFFER_BYTES];
+    // Clearing a large buffer would take longer than reading a small file.
+    let file_bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    let mut buffer = vec![0; file_bytes.clamp(4096, READ_BUFFER_BYTES)];
     let mut hasher = Hasher::new(Context::BackupFile);
     let mut length = 0_u64;
     loop {

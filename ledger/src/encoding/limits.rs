@@ -31,8 +31,8 @@ pub const MAX_NODES: usize = 64;
 pub const MAX_MEMBERS: usize = 4096;
 /// The maximum size of the encoded list of delegations in bytes.
 pub const MAX_DELEGATIONS_BYTES: usize = 32 * 1024;
-/// The maximum size of encoded [`MemberRecords`](crate::members::MemberRecords) in bytes: over 21,000 replaced keys.
-pub const MAX_MEMBER_RECORDS_BYTES: usize = 4 * MAX_BLOCK_BYTES;
+/// The maximum size of encoded [`MemberRecords`](crate::members::MemberRecords) in bytes: over 170,000 replaced keys.
+pub const MAX_MEMBER_RECORDS_BYTES: usize = 32 * MAX_BLOCK_BYTES;
 /// The maximum number of signatures in a certificate or an opening block. During joint consensus a node can sign once
 /// for each voter set.
 pub const MAX_SIGNATURE_ENTRIES: usize = 2 * MAX_NODES;
@@ -52,8 +52,9 @@ pub const MAX_PROOF_ENTRIES: usize = 1024;
 pub const MAX_RECEIPT_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum size of a sender proof, which wraps a receipt or a block.
 pub const MAX_SENDER_PROOF_BYTES: usize = MAX_RECEIPT_BYTES + 16;
-/// The maximum size of encoded evidence in bytes. Like a receipt, evidence may span a forced recovery.
-pub const MAX_EVIDENCE_BYTES: usize = MAX_RECEIPT_BYTES;
+/// The maximum size of encoded evidence in bytes. Evidence starts at the genesis, so it has up to two membership blocks
+/// for every forced recovery of the chain.
+pub const MAX_EVIDENCE_BYTES: usize = 64 * MAX_BLOCK_BYTES;
 /// The maximum number of later blocks whose results a receipt includes to link its transaction to an execution
 /// commitment.
 pub const MAX_RECEIPT_RESULTS: usize = 16 * 1024;

@@ -24,9 +24,9 @@ use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::limits::MAX_BLOCK_BYTES;
 use crate::execution::governance::{Governance, Level, LinkState};
 
-/// The maximum size of an encoded [`ChainContext`] in bytes: a membership block, and about 45,000 policies or 16,000
-/// replaced keys.
-pub const MAX_CONTEXT_BYTES: usize = 4 * MAX_BLOCK_BYTES;
+/// The maximum size of an encoded [`ChainContext`] in bytes: a membership block, and at least 160,000 replaced
+/// keys. Execution does not enforce it, so whoever stores a context must.
+pub const MAX_CONTEXT_BYTES: usize = 32 * MAX_BLOCK_BYTES;
 
 /// A block, and one outcome for each of its transactions.
 #[derive(Clone, Debug)]

@@ -84,6 +84,43 @@ fn a_sound_backup_says_what_it_holds_and_is_not_changed_by_looking() {
     assert_eq!(backup.manifest().files[&name].hash, hash);
 }
 
+/// Regression: only the reader limited the manifest, to about 185,000 files.
+#[test]
+fn a_manifest_of_200_000_files_is_read_and_one_that_would_not_be_is_not_written() {
+    let backup = Backup::new();
+    let mut manifest = backup.manifest();
+    let record = manifest.files["CURRENT"];
+    manifest.files.extend((0..200_000).map(|number| (format!("{number:06}.other"), record)));
+    let path = backup.path().join(MANIFEST_FILE);
+    fs::write(&path, manifest.encode()).unwrap();
+    assert!(backup.manifest() == manifest);
+
+    fs::remove_file(&path).unwrap();
+    fs::write(backup.path().join(STORE_DIR).join("not a name"), "").unwrap();
+    assert!(matches!(backup::seal(&backup.path(), "node-1", &mut |_, _| ()), Err(BackupError::Manifest { .. })));
+    assert!(!path.exists());
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: searches a large amount of data"]
+    fn a_backup_of_200_000_files_verifies_and_restores() {
+        let backup = Backup::new();
+        for number in 1_000_000..1_200_000 {
+            fs::write(backup.path().join(STORE_DIR).join(format!("{number}.blob")), "").unwrap();
+        }
+        fs::remove_file(backup.path().join(MANIFEST_FILE)).unwrap();
+        let manifest = backup::seal(&backup.path(), "node-1", &mut |_, _| ()).unwrap();
+        assert!(manifest.encode().len() > 16 << 20);
+        assert_eq!(backup.verify(), vec![]);
+        let restored = tempfile::tempdir().unwrap();
+        backup.manifest().copy_store(&backup.path(), restored.path(), &mut |_, _| ()).unwrap();
+        assert_eq!(Store::open(restored.path()).unwrap().tip().height, TIP);
+    }
+}
+
 #[test]
 fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
     let has_index = |dir: PathBuf| ["journal.cache", "journal.index"].iter().any(|name| dir.join(name).exists());

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quipu_analytics::tables::ColumnType;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::recorded::MAX_CONTEXT_BYTES;
 
 use crate::batch::{BalanceChanges, Batch, Changes, HOLD_KEY, StateChange};
 use crate::error::MirrorError;
@@ -144,6 +145,11 @@ impl Database {
         let Some(end) = batch.end().row().filter(|_| !batch.is_empty()) else {
             return Ok(true);
         };
+        // The next start could not read such a position.
+        if end.fields().last().flatten().is_some_and(|context| context.len() > MAX_CONTEXT_BYTES) {
+            let error = format!("the chain's policies and replaced keys exceed the limit of {MAX_CONTEXT_BYTES} bytes");
+            return Err(MirrorError::Usage(error));
+        }
         let access = batch.start.context().map_or(Access::Create, |_| Access::Write);
         self.transaction(access, |session| {
             let is_next = session.move_position(&batch.start, &end)?;

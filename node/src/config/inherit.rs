@@ -117,6 +117,10 @@ impl NodeSettings {
             notes.push("tcp.proxy is copied without USER:PASSWORD@; add them if the proxy needs them".to_owned());
         }
         let text = format!("{HEADING}{}", self.node);
+        let length = u64::try_from(text.len()).unwrap_or(u64::MAX);
+        if length > super::MAX_CONFIG_BYTES {
+            return Err(ConfigError::TooLong { path: dir.join(CONFIG_FILE), length });
+        }
         super::parse(&text, &self.dir.join(CONFIG_FILE), dir)?;
         Ok(NewConfig { text, notes })
     }

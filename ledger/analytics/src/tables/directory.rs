@@ -109,7 +109,7 @@ impl Directory {
         let staging = self.staging();
         let commit = || {
             let mut file = File::create_new(staging.join(STATE))?;
-            file.write_all(&state.encode())?;
+            file.write_all(&state.encode_readable()?)?;
             file.sync_all()?;
             sync_dir_if_possible(&staging)?;
             fs::rename(&staging, self.path.join(COMMITTED))?;

@@ -57,6 +57,15 @@ impl ExportState {
         Self::decode(format, start.as_ref(), &end).map(Some).ok_or_else(damaged)
     }
 
+    /// Like [`Self::encode`], but fails if the next export could not read the bytes.
+    pub(super) fn encode_readable(&self) -> io::Result<Vec<u8>> {
+        if self.range_start.iter().chain([&self.end]).any(|context| context.encode().len() > MAX_CONTEXT_BYTES) {
+            let error = format!("the chain's policies and replaced keys exceed the limit of {MAX_CONTEXT_BYTES} bytes");
+            return Err(io::Error::other(error));
+        }
+        Ok(self.encode())
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let store = |context: &ChainContext| {
             let bytes = context.encode();

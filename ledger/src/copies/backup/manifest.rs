@@ -14,8 +14,8 @@ use quipu_crypto::id::{BlockId, NetworkId};
 use super::FileMismatch;
 use crate::storage::store::StoreSummary;
 
-/// The maximum size of a manifest in bytes, enough for 100,000 files.
-pub const MAX_MANIFEST_BYTES: usize = 16 * 1024 * 1024;
+/// The maximum size of a manifest in bytes, enough for five million files.
+pub const MAX_MANIFEST_BYTES: usize = 512 * 1024 * 1024;
 /// The maximum length of a file name or node name in bytes.
 const MAX_NAME_BYTES: usize = 64;
 /// The first line of a manifest: the format name and version.

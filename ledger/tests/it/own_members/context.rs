@@ -6,7 +6,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_fixtures::linked::{Ledger, NEW, delegate, key_of};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::governance::Level;
-use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_MEMBERS, MAX_NAME_BYTES};
+use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_NAME_BYTES};
 use quipu_ledger::members::MemberRecords;
 use quipu_ledger::recorded::ChainContext;
 
@@ -114,14 +114,15 @@ fn a_context_of_a_higher_level_needs_an_upgrade_whatever_follows_its_level() {
 }
 
 #[test]
-fn the_largest_record_for_every_member_fits_beside_the_largest_membership() {
+fn the_largest_records_of_160_000_replaced_keys_fit_beside_the_largest_membership() {
+    const REPLACED: usize = 160_000;
     let padding = "r".repeat(MAX_BLOCK_BYTES - 2048);
     let mut ledger = Ledger::founded_with(0, |membership| membership.members[0].roles = vec![padding]);
     ledger.upgrade(Level::OWN_MEMBERS);
-    let key = |number: usize| PublicKey::from_bytes(std::array::from_fn(|index| number.to_le_bytes()[index % 2]));
+    let key = |number: usize| PublicKey::from_bytes(std::array::from_fn(|index| number.to_le_bytes()[index % 3]));
     let longest = "n".repeat(MAX_NAME_BYTES);
-    let record = |number| (key(number), (&longest, &longest, Some(key(MAX_MEMBERS + number))));
-    let replaced = BTreeMap::from_iter((0..MAX_MEMBERS).map(record));
+    let record = |number| (key(number), (&longest, &longest, Some(key(REPLACED + number))));
+    let replaced = BTreeMap::from_iter((0..REPLACED).map(record));
     let fields = codec::encode(&(longest_delegations(0), &replaced));
     let encoded = ending_with(&context_of(&ledger).encode(), &fields);
 

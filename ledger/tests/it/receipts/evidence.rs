@@ -7,7 +7,7 @@ use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::evidence::{
     Evidence, EvidenceError, HaltProof, LocalClaim, Misbehaviour, MisbehaviourProof, SignedHeader, VerifiedEvidence,
 };
-use quipu_ledger::receipt::VoterSetTransition;
+use quipu_ledger::receipt::{MembershipBlockProof, VoterSetTransition};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::chain::*;
@@ -117,6 +117,19 @@ fn evidence_with_another_key_or_from_another_network_accuses_no_node() {
 }
 
 /// A node that came later, and one that is gone: the evidence has the way to their keys, and no more than that.
+/// Regression: evidence had the limit of a receipt, which a few forced recoveries of a large membership exceed.
+#[test]
+fn evidence_with_many_large_membership_blocks_can_be_read() {
+    let chain = Chain::founded(1);
+    let said = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(2)));
+    let mut evidence = Evidence::of_founder(Misbehaviour::in_stored(Slot(2), said[0], said[1]).unwrap());
+    let block = vec![0; 1 << 20];
+    let step =
+        MembershipBlockProof { before: None, parent: Vec::new(), frontier: Default::default(), block, certified: None };
+    evidence.steps = vec![VoterSetTransition::Ruled(Box::new(step)); 8];
+    assert!(Evidence::decode(&evidence.encode()).unwrap() == evidence);
+}
+
 #[test]
 fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
     let mut chain = Chain::founded(1);
