@@ -12,6 +12,7 @@
 
 mod archived;
 mod checkpoint;
+mod cores;
 pub(crate) mod db;
 mod error;
 mod ingest;
@@ -30,6 +31,7 @@ use std::sync::{Arc, OnceLock};
 
 pub use archived::{BlockArchive, PageDeadline};
 pub use checkpoint::StoreSummary;
+pub use cores::{plan_for_cores, planned_cores};
 use db::compactor::Compactor;
 pub use db::options::StoreOptions;
 pub(crate) use db::scan::{FamilyScan, ScanSource};

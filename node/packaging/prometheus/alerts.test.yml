@@ -136,6 +136,10 @@ tests:
       - {series: 'quipu_disk_floor_bytes{instance="a"}', values: "200x20"}
       - {series: 'quipu_disk_free_bytes{instance="b"}', values: "300x20"}
       - {series: 'quipu_disk_floor_bytes{instance="b"}', values: "200x20"}
+      - {series: 'quipu_disk_merge_bytes{instance="b"}', values: "50x20"}
+      - {series: 'quipu_disk_free_bytes{instance="c"}', values: "300x20"}
+      - {series: 'quipu_disk_floor_bytes{instance="c"}', values: "200x20"}
+      - {series: 'quipu_disk_merge_bytes{instance="c"}', values: "51x20"}
       - {series: 'quipu_stage_busy_seconds_total{instance="a", stage="log"}', values: "0+20x20"}
       - {series: 'quipu_stage_batches_total{instance="a", stage="log"}', values: "0+100x20"}
       - {series: 'quipu_stage_busy_seconds_total{instance="b", stage="log"}', values: "0+1x20"}
@@ -187,6 +191,11 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: critical}
             exp_annotations: {summary: "the disk of a is full: the node accepts no blocks"}
+      - eval_time: 18m
+        alertname: QuipuDiskTooSmallForMerges
+        exp_alerts:
+          - exp_labels: {instance: c, severity: warning}
+            exp_annotations: {summary: the store of c will soon lack the disk space for its merges}
       - eval_time: 18m
         alertname: QuipuDiskSlow
         exp_alerts:

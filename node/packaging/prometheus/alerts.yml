@@ -69,6 +69,11 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations: {summary: "the disk of {{ $labels.instance }} will be full within three days"}
+      - alert: QuipuDiskTooSmallForMerges
+        expr: quipu_disk_free_bytes < quipu_disk_floor_bytes + 2 * quipu_disk_merge_bytes
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "the store of {{ $labels.instance }} will soon lack the disk space for its merges"}
       - alert: QuipuDiskSlow
         expr: >-
           rate(quipu_stage_busy_seconds_total{stage="log"}[5m])

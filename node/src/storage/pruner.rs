@@ -109,11 +109,19 @@ fn prune(
         _ => by_time.min(Height(by_blocks)),
     };
     let already_pruned = store.pruned();
-    let batch = if is_disk_full { 0 } else { tip.since(keep_from).div_euclid(10) };
-    if keep_from.since(already_pruned) <= batch {
+    let is_due = |below: Height| {
+        let batch = if is_disk_full { 0 } else { tip.since(below).div_euclid(10) };
+        below.since(already_pruned) > batch
+    };
+    if !is_due(keep_from) {
         return Ok(None);
     }
-    let below = confirm(store.prunable(keep_from)?);
+    // The store may have to keep far more than the limits do, and each pruning flushes.
+    let prunable = store.prunable(keep_from)?;
+    if !is_due(prunable) {
+        return Ok(None);
+    }
+    let below = confirm(prunable);
     if below <= already_pruned {
         return Ok(None);
     }
@@ -166,6 +174,18 @@ mod tests {
             pruner.attempt();
             assert_eq!(store.pruned(), Height(pruned));
         }
+    }
+
+    /// Regression: with a limit below the replay window, the node pruned a few blocks every ten seconds, and flushed.
+    #[test]
+    fn a_few_prunable_blocks_wait_although_the_limit_would_allow_many_more() {
+        let chain = Chain::new();
+        let store = &chain.store;
+        let retention = HistoryConfig { keep_blocks: 1, ..HistoryConfig::default() };
+        let prunable = store.prunable(Height::MAX).unwrap();
+        store.prune(prunable.previous().unwrap()).unwrap();
+        assert_eq!(prune(store, retention, false, |below| below), Ok(None));
+        assert_eq!(prune(store, retention, true, |below| below), Ok(Some(prunable)));
     }
 
     #[test]

@@ -3,10 +3,12 @@
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
+use quipu_testkit::wait_until;
 use serde_json::Value;
 
 use crate::run::network::{Network, listed};
 use crate::run::text;
+use crate::small_disk::SmallDisk;
 
 /// What `doctor` says of a node, by check, and its exit code.
 fn examined(network: &Network, node: &str, code: i32) -> Vec<(String, String, Value)> {
@@ -22,6 +24,49 @@ fn examined(network: &Network, node: &str, code: i32) -> Vec<(String, String, Va
 fn verdicts<'a>(checks: &'a [(String, String, Value)], name: &str) -> Vec<&'a str> {
     let named = checks.iter().filter(|(check, ..)| check == name);
     named.map(|(_, verdict, _)| verdict.as_str()).collect()
+}
+
+/// Regression: a merge took the last of the disk, and halted a node that was far above its minimum of free space.
+#[test]
+fn a_node_without_the_space_for_a_merge_takes_writes_and_warns_until_it_has_it() {
+    let network = Network::created(1);
+    let Some(disk) = SmallDisk::mount(network.path("node1/data"), 400) else {
+        return;
+    };
+    network.configure("node1", |config| {
+        let mut config: toml::Table = config.parse().unwrap();
+        config["memory"]["write_buffers_mib"] = 8.into();
+        config["disk"]["min_free_mib"] = 32.into();
+        config.to_string()
+    });
+    network.ok("network up --detach");
+    network.ok("bench --transactions 100 --operations 500 --value-bytes 100 --keys random --clients 2 --timeout 120s");
+    let warnings = || {
+        let checks = network.ok("doctor node1")["checks"].clone();
+        let about_merges = listed(&checks).iter().filter(|check| check.to_string().contains("merge"));
+        Vec::from_iter(about_merges.map(|check| text(&check["check"])))
+    };
+    assert!(warnings().is_empty());
+
+    // A flush or merge that is under way can still change the free space.
+    let ballast = std::fs::File::create(disk.0.join("ballast")).unwrap();
+    wait_until("the node warns", || {
+        ballast.set_len(0).unwrap();
+        let stats = rustix::fs::statvfs(&disk.0).unwrap();
+        let length = stats.f_bavail * stats.f_frsize - (37 << 20);
+        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+        network.run("doctor node1").json().to_string().contains("a merge needs")
+    });
+    network.ok("tx put colour red");
+    assert_eq!(warnings(), ["room", "tasks"]);
+    network.down();
+    assert_eq!(warnings(), ["room"]);
+    network.ok("network up --detach");
+    network.ok("tx put colour green");
+
+    ballast.set_len(0).unwrap();
+    wait_until("the warnings have ended", || warnings().is_empty());
+    network.down();
 }
 
 #[test]

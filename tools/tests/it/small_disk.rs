@@ -10,7 +10,7 @@ pub(crate) struct SmallDisk(pub(crate) PathBuf);
 impl SmallDisk {
     /// `None` if the test has to be skipped.
     pub(crate) fn mount(dir: PathBuf, mib: u32) -> Option<Self> {
-        fs::create_dir(&dir).unwrap();
+        fs::create_dir_all(&dir).unwrap();
         let size = format!("size={mib}m");
         let arguments = ["-t", "tmpfs", "-o", &size, "tmpfs", dir.to_str().unwrap()];
         quipu_testkit::can_run("mount", &arguments, "cannot mount a small file system; that needs root")

@@ -4,6 +4,7 @@ mod blob_gc;
 pub(crate) mod compactor;
 pub(crate) mod cursor;
 pub(crate) mod install;
+mod merge_guard;
 pub(crate) mod open_files;
 pub(crate) mod options;
 pub(crate) mod overlay;
@@ -11,6 +12,7 @@ pub(crate) mod scan;
 pub(crate) mod snapshot;
 mod space;
 pub(crate) mod stats;
+mod wal_stand_ins;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -61,6 +63,8 @@ pub(crate) struct Database {
     /// The directory for temporary files.
     work_dir: PathBuf,
     writable: bool,
+    /// False if merges were off at first, for lack of disk space.
+    opened_with_merges: bool,
     is_scratch: AtomicBool,
     /// The sequence that samples which of execution's reads fill the block cache.
     cache_sampler: AtomicU32,
@@ -82,9 +86,9 @@ pub(super) enum OpenMode<'p> {
     Write,
     /// Read-only. RocksDB's info log goes to the given directory.
     Read(&'p Path),
-    /// As a secondary instance that reads only the flushed headers and bodies, while the store is in use.
+    /// Read-only, with only the flushed headers and bodies, while the store is in use.
     Tables {
-        /// The directory for RocksDB's info log.
+        /// The directory for RocksDB's info log, and for stand-ins of the WAL files.
         scratch: &'p Path,
         /// Whether to bypass the page cache with direct I/O.
         direct: bool,
@@ -120,7 +124,10 @@ impl Database {
         if !create && !has_store(dir)? {
             return Err(OpenError::NoStore { dir: dir.to_owned() });
         }
-        let families = options::families(settings);
+        let writable = matches!(mode, OpenMode::Create | OpenMode::Write);
+        // RocksDB starts merges while it opens, before the guard can stop it.
+        let opened_with_merges = !writable || merge_guard::all_tables_fit(dir, settings);
+        let families = options::families(settings, opened_with_merges);
         let opened = match mode {
             OpenMode::Create | OpenMode::Write => {
                 let mut database = options::database(settings, None);
@@ -134,14 +141,16 @@ impl Database {
             }
             OpenMode::Tables { scratch, direct } => {
                 let mut database = options::database(settings, Some(scratch));
-                // Point the WAL directory at one without logs, so that the WAL is not replayed into memory a second
-                // time. This needs a secondary instance: in read-only mode, RocksDB 11.8 rejects missing WAL files that
-                // its MANIFEST tracks, and crashes if that check is turned off.
+                // A secondary instance would need no stand-ins. But it opens every blob file, and silently stays at an
+                // old version once one is gone that is newer than the oldest live one.
+                wal_stand_ins::create(dir, scratch)?;
                 database.set_wal_dir(scratch);
+                // A damaged table must show when a block is read from it, and not keep the others from being read.
+                database.set_paranoid_checks(false);
                 database.set_use_direct_reads(*direct);
                 let names = [Family::Headers.name(), Family::Bodies.name()];
                 let log_families = families.into_iter().filter(|family| names.contains(&family.name()));
-                DB::open_cf_descriptors_as_secondary(&database, dir, scratch, log_families)
+                DB::open_cf_descriptors_read_only(&database, dir, log_families, false)
             }
         };
         let db = opened.map_err(|error| classify_open_error(dir, mode, &error))?;
@@ -151,7 +160,8 @@ impl Database {
             dir: dir.to_owned(),
             work_dir: mode.scratch().unwrap_or(dir).to_owned(),
             is_scratch: AtomicBool::new(false),
-            writable: matches!(mode, OpenMode::Create | OpenMode::Write),
+            writable,
+            opened_with_merges,
             cache_sampler: AtomicU32::new(0),
             overlay: SharedOverlay::new(tasks.clone()),
             overlay_capacity: options::overlay_capacity(settings),
@@ -497,7 +507,8 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
     if is_locked || text.contains("lock hold by current process") {
         return OpenError::InUse { dir: dir.to_owned() };
     }
-    if is_environmental(text) {
+    // The search for another format would read the whole WAL.
+    if is_environmental(text) || matches!(mode, OpenMode::Tables { .. }) {
         return OpenError::Store(StoreError::Database(text.to_owned()));
     }
     let names = [Family::Meta.name()];

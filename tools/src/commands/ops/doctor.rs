@@ -11,6 +11,7 @@ mod disk;
 mod host;
 mod hosted;
 mod links;
+mod operations;
 mod owners;
 mod peers;
 mod shards;

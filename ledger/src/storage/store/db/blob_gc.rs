@@ -9,6 +9,9 @@
 //!    file, and deletes the files that have nothing else.
 //! 3. *Copy.* If enough garbage remains, copy the live values out of the oldest files. RocksDB cannot choose files in
 //!    any other way, so a state without garbage would be copied in vain, and its own collection stays off otherwise.
+//!
+//! Each flush adds a blob file, however little it has to write. So the third step also runs if the files are
+//! many and small, and then counts each as some garbage.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -24,6 +27,8 @@ const MIB: u64 = 1024 * 1024;
 const MIN_GARBAGE: u64 = 8 * MIB;
 /// So is garbage that is less than 1 in this many bytes of the state's files.
 const GARBAGE_ONE_IN: u64 = 5;
+/// Each blob file counts as this much garbage. Files are merged once there are eight, and their mean size is below 4 MiB.
+const FILE_COST: u64 = MIB;
 /// One step copies at most this much, or as much as the tables that it rewrites, because other compactions wait for it.
 const MAX_COPY: u64 = 256 * MIB;
 /// The bytes that a record of a blob file has besides its key and value.
@@ -116,7 +121,9 @@ impl BlobGc {
             Phase::Idle if now < self.next_count => {}
             Phase::Idle => {
                 let sizes = StateSizes::read(database)?;
-                if sizes.is_worth_freeing(churn.max_garbage().min(sizes.blobs)) {
+                // Copying waits for a first count.
+                let awaits_count = self.next_copy.is_none() && sizes.has_too_many_files();
+                if awaits_count || sizes.is_worth_freeing(churn.max_garbage().min(sizes.blobs)) {
                     churn.replaced.swap(0, Ordering::Acquire);
                     self.phase = Phase::Counting(Count::default());
                     database.drain()?;
@@ -196,6 +203,8 @@ impl Count {
 struct StateSizes {
     tables: u64,
     blobs: u64,
+    /// [`FILE_COST`] for each blob file.
+    file_costs: u64,
 }
 
 impl StateSizes {
@@ -203,11 +212,17 @@ impl StateSizes {
         Ok(Self {
             tables: database.int_property(Family::State, "rocksdb.live-sst-files-size")?,
             blobs: database.int_property(Family::State, "rocksdb.live-blob-file-size")?,
+            file_costs: database.int_property(Family::State, "rocksdb.num-blob-files")?.saturating_mul(FILE_COST),
         })
     }
 
     const fn is_worth_freeing(&self, garbage: u64) -> bool {
         garbage >= MIN_GARBAGE && garbage.saturating_mul(GARBAGE_ONE_IN) >= self.tables.saturating_add(self.blobs)
+    }
+
+    const fn has_too_many_files(&self) -> bool {
+        let worth_copying = self.file_costs.saturating_mul(GARBAGE_ONE_IN - 1);
+        self.file_costs >= MIN_GARBAGE && worth_copying > self.tables.saturating_add(self.blobs)
     }
 }
 
@@ -256,13 +271,18 @@ fn files_to_empty(files: &[BlobFile], budget: u64) -> usize {
     best.min(affordable)
 }
 
-/// Empties some of the oldest blob files, if RocksDB knows of enough garbage.
+/// Empties some of the oldest blob files, if RocksDB knows of enough garbage or the files are too many.
 fn copy(database: &Database, room: impl Fn() -> Result<u64, StoreError>) -> Result<(), StoreError> {
     let sizes = StateSizes::read(database)?;
-    if !sizes.is_worth_freeing(database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?) {
+    let has_small_files = sizes.has_too_many_files();
+    let garbage = database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?;
+    if !has_small_files && !sizes.is_worth_freeing(garbage) {
         return Ok(());
     }
-    let files = blob_files(database)?;
+    let mut files = blob_files(database)?;
+    for file in files.iter_mut().filter(|_| has_small_files) {
+        file.garbage = file.garbage.saturating_add(FILE_COST);
+    }
     let room = room()?;
     let oldest = files.first().map_or(0, |file| file.live);
     check_room(sizes.tables.saturating_add(oldest), room)?;

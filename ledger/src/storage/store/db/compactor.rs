@@ -9,7 +9,8 @@
 //! Every table is read in full before it is rewritten. A corrupt one is left where it is, with the tables that overlap
 //! it, and later tables are compacted around it.
 //!
-//! The same thread frees the space of [pruned] bodies and of [replaced state values](super::blob_gc).
+//! The same thread frees the space of [pruned] bodies and of [replaced state values](super::blob_gc). A second
+//! one runs the [`MergeGuard`].
 
 mod plan;
 mod pruned;
@@ -28,6 +29,7 @@ use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
 
 use super::blob_gc::{BlobGc, Churn};
+use super::merge_guard::{self, MergeGuard};
 use super::options::{StoreOptions, is_log};
 use super::scan::ScanSource;
 use super::space::Floor;
@@ -42,14 +44,16 @@ const APPEND_ONLY: [Family; 5] =
     [Family::Headers, Family::Bodies, Family::Journal, Family::Certificates, Family::Results];
 /// How often the number of level-0 tables is checked. The Rust binding has no callback for flushes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the free space is compared with what merges need.
+const GUARD_INTERVAL: Duration = Duration::from_millis(250);
 /// How long opening a store waits for a backlog to be compacted. The rest is done while the store is in use.
 const BACKLOG_WAIT: Duration = Duration::from_secs(10);
 
-/// The handle of the thread. Dropping it ends all background work of the database.
+/// The handle of the threads. Dropping it ends all background work of the database.
 pub(crate) struct Compactor {
     database: Arc<Database>,
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 /// What the store tells the thread.
@@ -82,7 +86,7 @@ impl Shared {
 }
 
 impl Store {
-    /// Sets the free space, in bytes, below which freeing overwritten and deleted values must not take the disk. The
+    /// Sets the free space, in bytes, below which neither a merge nor freeing old values may take the disk. The
     /// default is [`StoreOptions::write_buffers`].
     ///
     /// `is_reached` says that the caller writes no blocks for lack of space. The store may then use that reserve, or it
@@ -112,7 +116,7 @@ impl Store {
 }
 
 impl Compactor {
-    /// Starts the thread. The bodies below `pruned` are deleted, but may still take space.
+    /// Starts the threads. The bodies below `pruned` are deleted, but may still take space.
     pub(crate) fn start(
         database: &Arc<Database>,
         options: &StoreOptions,
@@ -120,19 +124,47 @@ impl Compactor {
         deletion: Deletion,
     ) -> Result<Self, StoreError> {
         let trigger = usize::try_from(options.merge_at).unwrap_or(1).max(1);
-        let min_free = u64::try_from(options.write_buffers).unwrap_or(u64::MAX);
-        let shared = Arc::new(Shared::new(database, pruned, min_free, deletion)?);
+        let shared = Arc::new(Shared::new(database, pruned, options.default_floor(), deletion)?);
         let worker = CompactionWorker::new(Arc::clone(database), Arc::clone(&shared));
         let has_backlog = worker.level0_counts().into_iter().any(|tables| tables > MAX_ITERATED_TABLES);
+        let mut compactor = Self { database: Arc::clone(database), shared, threads: Vec::new() };
+        compactor.guard_merges(options)?;
         let (first_pass, first_pass_ended) = mpsc::channel();
-        let thread = thread::Builder::new().name("compactor".to_owned());
-        let thread = thread.spawn(move || worker.run(trigger, first_pass));
-        let thread = thread
-            .map_err(|error| StoreError::System { what: "starting the compaction thread", error: error.to_string() })?;
+        compactor.spawn("compactor", move || worker.run(trigger, first_pass))?;
         if has_backlog {
             let _ended_or_timed_out = first_pass_ended.recv_timeout(BACKLOG_WAIT);
         }
-        Ok(Self { database: Arc::clone(database), shared, thread: Some(thread) })
+        Ok(compactor)
+    }
+
+    fn guard_merges(&mut self, options: &StoreOptions) -> Result<(), StoreError> {
+        let database = Arc::clone(&self.database);
+        let shared = Arc::clone(&self.shared);
+        let mut guard = MergeGuard::new(&database, options);
+        let mut step = move |floor: u64| {
+            let work = || guard.step(&database, database.free_space()?, floor);
+            let _no_backoff = database.tasks.attempt(merge_guard::TASK, work);
+        };
+        // This precedes the first write, which a backlog of tables would stall.
+        step(options.default_floor());
+        self.spawn("merge-guard", move || {
+            loop {
+                thread::park_timeout(GUARD_INTERVAL);
+                if shared.stopped.load(Ordering::Relaxed) {
+                    return;
+                }
+                let floor = shared.floor.lock().bytes;
+                step(floor);
+            }
+        })
+    }
+
+    fn spawn(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), StoreError> {
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(work);
+        let thread = thread
+            .map_err(|error| StoreError::System { what: "starting a compaction thread", error: error.to_string() })?;
+        self.threads.push(thread);
+        Ok(())
     }
 
     /// Abandons the compactions in progress, RocksDB's own included, and starts no more.
@@ -145,8 +177,8 @@ impl Compactor {
 impl Drop for Compactor {
     fn drop(&mut self) {
         self.stop();
-        // The thread must release the database before the store can be opened again.
-        if let Some(thread) = self.thread.take() {
+        // The threads must release the database before the store can be opened again.
+        for thread in self.threads.drain(..) {
             thread.thread().unpark();
             let _panic_was_printed = thread.join();
         }

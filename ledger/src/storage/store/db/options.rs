@@ -11,6 +11,7 @@ use rocksdb::{
 };
 
 use super::open_files;
+use crate::storage::store::planned_cores;
 use crate::storage::store::schema::Family;
 
 const KIB: usize = 1024;
@@ -25,7 +26,12 @@ pub(super) const SCRATCH_OVERLAY: usize = 64 * MIB;
 pub(super) const MIN_STATE_BLOB: u64 = 128;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
-const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
+pub(super) const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
+/// The age of a table at which the state is merged in full: RocksDB's default of 30 days.
+const FULL_MERGE_PERIOD_SECONDS: u64 = 30 * 24 * 3600;
+/// The families with universal compaction. It writes less than levelled compaction, but one merge can copy all tables of
+/// a family. See [`merge_guard`](super::merge_guard).
+pub(super) const UNIVERSAL: [Family; 4] = [Family::Recent, Family::State, Family::Transactions, Family::History];
 
 /// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +62,13 @@ impl Default for StoreOptions {
     }
 }
 
+impl StoreOptions {
+    /// The free space that background work leaves alone until the store's owner sets a minimum: that for one flush.
+    pub(super) fn default_floor(&self) -> u64 {
+        u64::try_from(self.write_buffers).unwrap_or(u64::MAX)
+    }
+}
+
 /// The size at which the overlay is drained, in bytes.
 pub(super) fn overlay_capacity(options: &StoreOptions) -> usize {
     (options.write_buffers / 8).min(MAX_OVERLAY)
@@ -73,7 +86,9 @@ pub(crate) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Option
     database.set_max_total_wal_size(options.max_wal);
     database.set_db_write_buffer_size(options.write_buffers);
     open_files::limit(&mut database, options.max_open_files);
-    database.set_max_background_jobs(2);
+    let (jobs, subcompactions) = background_threads(planned_cores());
+    database.set_max_background_jobs(jobs);
+    database.set_max_subcompactions(subcompactions);
     // Let Linux read ahead when the preceding pages are cached. A hot table is then loaded in a few large reads, while
     // a cold one is still read page by page.
     database.set_advise_random_on_open(false);
@@ -88,10 +103,27 @@ pub(crate) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Option
     database
 }
 
-/// The descriptors of all column families, which share one block cache.
-pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
+/// How many flushes and compactions may run at once, and among how many threads one large compaction is split.
+///
+/// RocksDB gives a quarter of the jobs to flushes, and at least one. From three cores on there are two compactions, so
+/// that new tables are still merged during a full merge. Otherwise they pile up, and RocksDB stops all writes.
+fn background_threads(cores: usize) -> (i32, u32) {
+    let jobs = if cores <= 2 { 2 } else { (cores / 2).clamp(3, 16) };
+    let subcompactions = (cores / 4).clamp(1, 8);
+    (i32::try_from(jobs).unwrap_or(2), u32::try_from(subcompactions).unwrap_or(1))
+}
+
+/// The descriptors of all column families, which share one block cache. Without `may_merge`, RocksDB starts no merge
+/// of the [`UNIVERSAL`] families until it is told to.
+pub(crate) fn families(options: &StoreOptions, may_merge: bool) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(options.block_cache);
-    let describe = |family: Family| ColumnFamilyDescriptor::new(family.name(), self::family(family, options, &cache));
+    let describe = |family: Family| {
+        let mut settings = self::family(family, options, &cache);
+        if !may_merge && UNIVERSAL.contains(&family) {
+            settings.set_disable_auto_compactions(true);
+        }
+        ColumnFamilyDescriptor::new(family.name(), settings)
+    };
     Family::ALL.into_iter().map(describe).collect()
 }
 
@@ -173,28 +205,56 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
     table
 }
 
+/// When RocksDB merges the tables of a family. The numbers count *sorted runs*: the tables of level 0, and with universal
+/// compaction each further level that has tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct MergeTriggers {
+    /// The runs at which a merge is due.
+    pub(super) merge_at: i32,
+    /// The runs at which RocksDB slows all writes down.
+    pub(super) slow_at: i32,
+    /// The runs at which it stops them.
+    pub(super) stop_at: i32,
+    /// With universal compaction, all runs are merged once the newer ones have this percentage of the oldest's size.
+    pub(super) amplification_percent: i32,
+    /// The same once a table has this age, in seconds. 0 means never.
+    pub(super) period_seconds: u64,
+}
+
+impl MergeTriggers {
+    pub(super) fn of(family: Family, merge_at: i32) -> Self {
+        let merge_at = match family {
+            // These are never scanned, so more tables cost little.
+            Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
+            _ => merge_at,
+        };
+        // A full merge frees overwritten records. The other families overwrite none, and any merge drops expired
+        // `recent` entries. So they merge only tables of similar size.
+        let is_overwritten = family == Family::State;
+        Self {
+            merge_at,
+            // Stall writes only long after a merge was due: at RocksDB's defaults, or later if the trigger is high.
+            slow_at: merge_at.saturating_mul(2).max(20),
+            stop_at: merge_at.saturating_mul(3).max(36),
+            amplification_percent: if is_overwritten { 200 } else { UNLIMITED_SIZE_AMPLIFICATION },
+            period_seconds: if is_overwritten { FULL_MERGE_PERIOD_SECONDS } else { 0 },
+        }
+    }
+}
+
 /// Sets the compaction style and triggers.
 fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
-    let merge_at = match family {
-        // These are never scanned, so more tables cost little.
-        Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
-        _ => merge_at,
-    };
-    settings.set_level_zero_file_num_compaction_trigger(merge_at);
-    // Stall writes only long after a compaction was due: at RocksDB's defaults, or later if the trigger is high.
-    settings.set_level_zero_slowdown_writes_trigger(merge_at.saturating_mul(2).max(20));
-    settings.set_level_zero_stop_writes_trigger(merge_at.saturating_mul(3).max(36));
-    // Universal compaction has less write amplification than levelled compaction.
-    if matches!(family, Family::State | Family::Transactions | Family::Recent | Family::History) {
+    let triggers = MergeTriggers::of(family, merge_at);
+    settings.set_level_zero_file_num_compaction_trigger(triggers.merge_at);
+    settings.set_level_zero_slowdown_writes_trigger(triggers.slow_at);
+    settings.set_level_zero_stop_writes_trigger(triggers.stop_at);
+    if UNIVERSAL.contains(&family) {
         settings.set_compaction_style(DBCompactionStyle::Universal);
-    }
-    // A full compaction frees overwritten records, but these families overwrite none, and any compaction drops expired
-    // `recent` entries. So merge only tables of similar size, and never because of their age.
-    if matches!(family, Family::Transactions | Family::Recent | Family::History) {
         let mut universal = UniversalCompactOptions::default();
-        universal.set_max_size_amplification_percent(UNLIMITED_SIZE_AMPLIFICATION);
+        universal.set_max_size_amplification_percent(triggers.amplification_percent);
         settings.set_universal_compaction_options(&universal);
-        settings.set_periodic_compaction_seconds(0);
+        settings.set_periodic_compaction_seconds(triggers.period_seconds);
+        // RocksDB would take its default for this as another period.
         settings.set_ttl(0);
     }
 }
@@ -214,4 +274,14 @@ fn enable_blob_files(settings: &mut Options, min_bytes: u64, compression: DBComp
     settings.set_blob_compression_type(compression);
     settings.set_blob_file_size(64 * 1024 * 1024);
     settings.set_blob_cache(cache);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compactions_get_more_threads_with_more_cores() {
+        assert_eq!([1, 2, 4, 16, 1024].map(background_threads), [(2, 1), (2, 1), (3, 1), (8, 4), (16, 8)]);
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use rocksdb::{FlushOptions, Range, WriteBatch, WriteOptions};
 
@@ -19,9 +20,7 @@ pub(super) struct Floor {
 impl Database {
     /// The bytes available to this process on the database's file system.
     pub(crate) fn free_space(&self) -> Result<u64, StoreError> {
-        let stats = rustix::fs::statvfs(self.dir())
-            .map_err(|error| StoreError::System { what: "querying free disk space", error: error.to_string() })?;
-        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+        free_space(self.dir())
     }
 
     /// The bytes that freeing replaced values may write. See [`room`].
@@ -90,6 +89,18 @@ impl Database {
             error: format!("RocksDB did not compact {name}; check the disk, and see {}", log.display()),
         }
     }
+}
+
+/// The bytes available to this process on the file system of `dir`.
+pub(super) fn free_space(dir: &Path) -> Result<u64, StoreError> {
+    let stats = rustix::fs::statvfs(dir)
+        .map_err(|error| StoreError::System { what: "querying free disk space", error: error.to_string() })?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+}
+
+/// The free space whose [`room`] is `bytes`.
+pub(super) const fn with_margin(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes.div_ceil(3))
 }
 
 /// The bytes that a compaction may write if `kept` bytes must stay free, with a margin for other writes.

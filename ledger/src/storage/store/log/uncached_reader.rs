@@ -48,8 +48,8 @@ pub enum OnDisk {
 }
 
 impl Store {
-    /// Opens a reader of the SST files that exist now; it does not see unflushed writes. RocksDB's info log goes to
-    /// `scratch`, which must exist.
+    /// Opens a reader of the SST files that exist now; it does not see unflushed writes. It keeps temporary files in
+    /// `scratch`, which must exist and must not hold a database.
     ///
     /// # Errors
     /// If the tables cannot be opened.
@@ -80,11 +80,13 @@ impl UncachedReader {
     fn get(&self, family: Family, height: Height) -> Result<Option<Vec<u8>>, StoreError> {
         let (database, expires) = &mut *self.database.lock();
         if *expires <= Instant::now() {
-            *expires = expiry();
-            // If this fails, the tables that are open can still be checked.
-            if let Ok(reopened) = open(database.dir(), &self.scratch) {
-                *database = reopened;
+            match open(database.dir(), &self.scratch) {
+                Ok(reopened) => *database = reopened,
+                // The tables that are open can still be checked.
+                Err(error) => tracing::warn!(%error, "cannot open the newest tables for uncached reads"),
             }
+            // Opening a large store takes long. That must not count, or every read would open it again.
+            *expires = expiry();
         }
         for _ in 0..MAX_REOPENS {
             match database.get(family, &height_key(height)) {
@@ -112,7 +114,8 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
     let attempt = || open(true).or_else(|_| open(false));
     let mut opened = attempt();
     for _ in 0..MAX_REOPENS {
-        if opened.as_ref().is_err_and(|error| is_missing_file(&error.to_string())) {
+        // A flush or a compaction can delete a file, or close a WAL file, in the middle of an attempt.
+        if opened.is_err() {
             opened = attempt();
         }
     }
@@ -121,32 +124,92 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use quipu_testkit::files::{edit, with_extension};
     use rocksdb::WriteBatch;
 
     use super::*;
+    use crate::storage::store::db::Durability;
+
+    struct Bodies {
+        database: Database,
+        scratch: tempfile::TempDir,
+        dir: tempfile::TempDir,
+    }
+
+    impl Bodies {
+        /// Each body is in a blob file of its own. The WAL files are closed, and stay because another family needs them.
+        fn new(count: u64) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
+            let mut batch = WriteBatch::default();
+            batch.put_cf(database.family(Family::Meta).unwrap(), b"unflushed", b"");
+            database.write(batch, Durability::Synced).unwrap();
+            let bodies = Self { database, scratch: tempfile::tempdir().unwrap(), dir };
+            (1..=count).for_each(|height| bodies.put(height));
+            bodies
+        }
+
+        fn put(&self, height: u64) {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(self.database.family(Family::Bodies).unwrap(), height_key(Height(height)), [7; 5000]);
+            self.database.write_apart(batch).unwrap();
+        }
+
+        fn prune(&self, height: u64) {
+            let key = height_key(Height(height));
+            let mut batch = WriteBatch::default();
+            batch.delete_cf(self.database.family(Family::Bodies).unwrap(), key);
+            self.database.write_apart(batch).unwrap();
+            self.database.rewrite(Family::Bodies, &key, &key).unwrap();
+        }
+
+        fn reader(&self) -> UncachedReader {
+            let database = Mutex::new((open(self.dir.path(), self.scratch.path()).unwrap(), expiry()));
+            UncachedReader { database, scratch: self.scratch.path().to_owned() }
+        }
+    }
+
+    fn has_body(reader: &UncachedReader, height: u64) -> bool {
+        reader.get(Family::Bodies, Height(height)).unwrap().is_some()
+    }
 
     #[test]
     fn the_reader_lets_go_of_the_files_of_pruned_bodies() {
-        let dir = tempfile::tempdir().unwrap();
-        let scratch = tempfile::tempdir().unwrap();
-        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
-        let bodies = database.family(Family::Bodies).unwrap();
-        let key = height_key(Height(1));
-        let mut put = WriteBatch::default();
-        let mut delete = WriteBatch::default();
-        put.put_cf(bodies, key, [7; 5000]);
-        delete.delete_cf(bodies, key);
-        database.write_apart(put).unwrap();
-        let reader = UncachedReader {
-            database: Mutex::new((open(dir.path(), scratch.path()).unwrap(), expiry())),
-            scratch: scratch.path().to_owned(),
-        };
-        let has_body = || reader.get(Family::Bodies, Height(1)).unwrap().is_some();
-        assert!(has_body());
-
-        database.write_apart(delete).unwrap();
-        database.compact(Family::Bodies, &key, &key).unwrap();
+        let bodies = Bodies::new(1);
+        let reader = bodies.reader();
+        assert!(has_body(&reader, 1));
+        bodies.prune(1);
         reader.database.lock().1 = Instant::now();
-        assert!(!has_body());
+        assert!(!has_body(&reader, 1));
+    }
+
+    /// Regression: the reader stayed at the version before the pruned file, so the scrubber read through the caches.
+    #[test]
+    fn the_reader_sees_new_bodies_after_pruning_has_passed_a_large_membership_block() {
+        let bodies = Bodies::new(3);
+        bodies.prune(2);
+        bodies.put(4);
+        assert_eq!(with_extension(bodies.dir.path(), "blob").len(), 3);
+        let reader = bodies.reader();
+        assert_eq!([1, 2, 3, 4].map(|height| has_body(&reader, height)), [true, false, true, true]);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_is_an_error_and_hides_no_later_body() {
+        for extension in ["blob", "sst"] {
+            let bodies = Bodies::new(3);
+            edit(&with_extension(bodies.dir.path(), extension)[1], |bytes| bytes.fill(0));
+            let reader = bodies.reader();
+            assert!(reader.get(Family::Bodies, Height(2)).is_err(), "{extension}");
+            assert!(has_body(&reader, 3), "{extension}");
+        }
+    }
+
+    #[test]
+    fn the_stores_own_directory_is_refused_as_scratch_and_keeps_its_wal() {
+        let bodies = Bodies::new(1);
+        let wal = with_extension(bodies.dir.path(), "log");
+        assert!(open(bodies.dir.path(), bodies.dir.path()).is_err());
+        assert_eq!(with_extension(bodies.dir.path(), "log"), wal);
     }
 }

@@ -7,6 +7,7 @@ use rayon::{ThreadPool, ThreadPoolBuilder};
 
 use crate::execution::execute::Parallelism;
 use crate::storage::store::error::StoreError;
+use crate::storage::store::planned_cores;
 
 /// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
 const MIN_PARALLEL_KEYS: usize = 256;
@@ -18,14 +19,14 @@ pub struct ExecutionPool(Option<ThreadPool>);
 impl ExecutionPool {
     /// Creates a pool of `threads` threads. The calling thread sleeps while they work.
     ///
-    /// 0 means one thread per two cores, because signature checks, the log and the network need cores too, and parallel
+    /// 0 means one thread per two [planned cores](planned_cores), because signature checks, the log and the network need cores too, and parallel
     /// execution uses somewhat more CPU time in total.
     ///
     /// # Errors
     /// If the threads cannot be spawned.
     pub fn new(threads: usize) -> Result<Self, StoreError> {
         let threads = match threads {
-            0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
+            0 => planned_cores().div_ceil(2),
             given => given,
         };
         if threads == 1 {

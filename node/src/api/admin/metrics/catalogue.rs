@@ -298,6 +298,11 @@ pub const CATALOGUE: &[Metric] = &[
         "Minimum free disk space, in bytes; below it, the node accepts no blocks and does not act as leader.",
         |scrape| status(scrape, |status| status.disk.floor),
     ),
+    gauge(
+        "quipu_disk_merge_bytes",
+        "Free disk space that RocksDB's merges need above that minimum, in bytes; with less, large merges wait and reads get slower.",
+        |scrape| node(scrape, |node| node.merge_space),
+    ),
     counter(
         "quipu_blocks_damaged_total",
         "Stored blocks found to be corrupt.",

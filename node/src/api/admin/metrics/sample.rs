@@ -59,6 +59,7 @@ pub(super) struct NodeScrape {
     pub(super) links: BTreeMap<String, PeerLink>,
     /// RocksDB statistics, or `None` if they could not be read.
     pub(super) store: Option<StoreStats>,
+    pub(super) merge_space: u64,
     pub(super) pruned: u64,
     pub(super) tasks: BTreeMap<&'static str, TaskStatus>,
     pub(super) archive: Option<ArchiveScrape>,
@@ -131,6 +132,7 @@ impl Scrape {
                     clients: running.clients.now(),
                     peers: others.map(|node| (node.name.clone(), session(node.slot))).collect(),
                     store: running.store.stats().ok(),
+                    merge_space: running.store.merge_space().unwrap_or(0),
                     pruned: running.store.pruned().get(),
                     tasks: running.store.tasks().statuses(),
                     archive: ArchiveScrape::now(running, &status),

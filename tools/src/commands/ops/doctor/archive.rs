@@ -1,8 +1,6 @@
 //! The archive check of `doctor`. It only reads, because a test file in a write-once bucket could never be removed.
 //! Whether writes succeed, it learns from the running node.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +15,13 @@ use quipu_ring::{RemoteLedger, Ring, RingSettings};
 use serde_json::Value;
 
 use super::Diagnosis;
+use super::operations::readiness;
 use crate::error::CliError;
 
 const CHECK: &str = "archive";
 const ADVICE: &str = "see \"When the archive fails\" in docs/archive.md";
-/// The longest wait for one answer of the storage or the node.
+/// The longest wait for one answer of the storage.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of the node's answer to `/readyz`.
-const MAX_ANSWER_BYTES: u64 = 64 * 1024;
 
 /// Returns `None` if the node has no archive.
 pub(super) fn run_check(prepared: &PreparedNode, key: &SecretKey, running: bool) -> Option<Diagnosis> {
@@ -119,18 +116,6 @@ fn pruned_below(prepared: &PreparedNode) -> Option<Height> {
     let scratch = tempfile::tempdir().ok()?;
     let store = Store::open_read_only(&prepared.dir.join(DATA_DIR), scratch.path()).ok()?;
     Some(store.pruned())
-}
-
-/// The node's answer to `/readyz`, if it serves that over plain HTTP.
-pub(super) fn readiness(prepared: &PreparedNode) -> Option<Value> {
-    let operations = &prepared.config.operations;
-    let address = operations.listen.filter(|_| operations.tls.is_none())?;
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).ok()?;
-    let mut answer = String::new();
-    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-    write!(stream, "GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n").ok()?;
-    stream.take(MAX_ANSWER_BYTES).read_to_string(&mut answer).ok()?;
-    serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
 }
 
 fn archive_warning(readiness: &Value) -> Option<&str> {

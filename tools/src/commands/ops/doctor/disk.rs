@@ -13,7 +13,7 @@ use quipu_node::config::{DATA_DIR, KEY_FILE, NEXT_KEY_FILE};
 use quipu_node::start::{PreparedNode, index_space};
 use rustix::fs::{statfs, statvfs};
 
-use super::Diagnosis;
+use super::{Diagnosis, operations};
 use crate::error::{ENVIRONMENT_HINT, UPGRADE_HINT};
 
 /// Number of synced writes to measure.
@@ -24,6 +24,8 @@ const WRITE_BYTES: usize = 4096;
 const SLOW_FSYNC: Duration = Duration::from_millis(10);
 /// Free space below this multiple of the configured minimum gives a warning.
 const LOW_SPACE_FACTOR: u64 = 8;
+/// So does less than this multiple of what merges need, above that minimum. The alert has the same factor.
+const MERGE_SPACE_FACTOR: u64 = 2;
 
 pub(super) fn run_checks(prepared: &PreparedNode, key: PublicKey, running: bool) -> Vec<Diagnosis> {
     let data = prepared.dir.join(DATA_DIR);
@@ -37,7 +39,8 @@ pub(super) fn run_checks(prepared: &PreparedNode, key: PublicKey, running: bool)
         )),
         Ok(stats) => {
             let free = stats.f_bavail.saturating_mul(stats.f_frsize);
-            diagnoses.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
+            let merge_mib = merge_space(prepared, &data, running).unwrap_or(0).div_ceil(1 << 20);
+            diagnoses.push(check_free_space(free >> 20, prepared.config.min_free() >> 20, merge_mib));
         }
         Err(error) => diagnoses.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
     }
@@ -121,7 +124,16 @@ fn check_store(prepared: &PreparedNode, key: PublicKey, data: &Path, running: bo
     }
 }
 
-fn check_free_space(free_mib: u64, min_free_mib: u64) -> Diagnosis {
+/// The free space that the store's merges need, in bytes.
+fn merge_space(prepared: &PreparedNode, data: &Path, running: bool) -> Option<u64> {
+    if running {
+        return operations::metric(prepared, "quipu_disk_merge_bytes");
+    }
+    let scratch = tempfile::tempdir().ok()?;
+    Store::open_read_only(data, scratch.path()).ok()?.merge_space().ok()
+}
+
+fn check_free_space(free_mib: u64, min_free_mib: u64, merge_mib: u64) -> Diagnosis {
     const CHECK: &str = "room";
     let detail = format!("{free_mib} MiB are free; below {min_free_mib} MiB the node stops accepting blocks");
     if free_mib < min_free_mib {
@@ -130,6 +142,10 @@ fn check_free_space(free_mib: u64, min_free_mib: u64) -> Diagnosis {
             detail,
             "free up space: move backups elsewhere, or enable pruning under [history] in node.toml",
         )
+    } else if free_mib < min_free_mib.saturating_add(merge_mib.saturating_mul(MERGE_SPACE_FACTOR)) {
+        let needed = min_free_mib.saturating_add(merge_mib);
+        let detail = format!("{detail}, and below {needed} MiB large merges of its tables wait, so reads get slower");
+        Diagnosis::warning(CHECK, detail, "free up space, or enlarge the disk")
     } else if free_mib < min_free_mib.saturating_mul(LOW_SPACE_FACTOR) {
         Diagnosis::warning(CHECK, detail, "free up space, or plan for a larger disk")
     } else {
@@ -180,9 +196,11 @@ mod tests {
 
     #[test]
     fn a_disk_is_judged_by_room_kind_and_time() {
-        let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).status);
+        let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400, 0).status);
         assert_eq!(verdicts, [Failed, Warning, Passed]);
-        assert_eq!(check_free_space(0, 0).status, Passed, "the floor is switched off");
+        assert_eq!(check_free_space(0, 0, 0).status, Passed, "the floor is switched off");
+        assert_eq!(check_free_space(100_400, 400, 50_000).status, Passed);
+        assert!(check_free_space(100_399, 400, 50_000).detail.contains("below 50400 MiB large merges"));
         assert!(write_advice(&io::ErrorKind::StorageFull.into()).starts_with("free space"));
         assert_eq!(check_file_system(0x6969).status, Warning);
         assert_eq!(check_file_system(0xef53).status, Passed);

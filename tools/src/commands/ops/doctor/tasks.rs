@@ -4,7 +4,7 @@ use quipu_node::start::PreparedNode;
 use serde_json::Value;
 
 use super::Diagnosis;
-use super::archive::readiness;
+use super::operations::readiness;
 
 const CHECK: &str = "tasks";
 
@@ -29,7 +29,12 @@ fn diagnose(readiness: &Value) -> Vec<Diagnosis> {
         .filter(|warning| warning.get("part").is_some_and(|part| part == "task"))
         .filter_map(|warning| warning.get("reason")?.as_str());
     let advice = "see \"Background tasks\" in docs/operating.md";
-    let mut diagnoses = Vec::from_iter(reasons.map(|reason| Diagnosis::failed(CHECK, reason, advice)));
+    // A node whose merges wait for disk space does all its work.
+    let diagnose = |reason: &str| {
+        let diagnosis = if reason.starts_with("merge: ") { Diagnosis::warning } else { Diagnosis::failed };
+        diagnosis(CHECK, reason.to_owned(), advice)
+    };
+    let mut diagnoses = Vec::from_iter(reasons.map(diagnose));
     if diagnoses.is_empty() {
         diagnoses.push(Diagnosis::passed(CHECK, "no background task is failing"));
     }

@@ -102,6 +102,24 @@ fn a_state_with_little_garbage_is_not_rewritten() {
     assert_eq!((state.files("sst"), state.files("blob")), before);
 }
 
+/// Regression: each pruning flushed, and a node piled up a blob file every ten seconds.
+#[test]
+fn many_small_files_are_merged_although_they_have_no_garbage() {
+    let small = |count: u32| Vec::from_iter((0..count).map(|key| key..key.saturating_add(1)));
+    for (count, left) in [(7, 7), (8, 1), (40, 1)] {
+        let state = State::new(&small(count));
+        state.settle(u64::MAX).unwrap();
+        assert_eq!(state.files("blob").len(), left, "of {count}");
+        for key in (0..count).map(u32::to_be_bytes) {
+            assert_eq!(state.database.get(Family::State, &key).unwrap().unwrap(), VALUE);
+        }
+    }
+    // Forty MiB may have ten files.
+    let state = State::new(&Vec::from_iter(std::iter::once(100..740).chain(small(8))));
+    state.settle(u64::MAX).unwrap();
+    assert_eq!(state.files("blob").len(), 9);
+}
+
 #[test]
 fn copying_takes_only_the_room_that_there_is() {
     let state = State::new(&[0..32, 32..64, 64..240]);
