@@ -338,10 +338,10 @@ fn run(dir: &Path, passphrase: &PassphraseArgs, log: Option<&str>) -> anyhow::Re
     let passphrase = passphrase.read(true)?;
     let stop = signals::StopSignals::block()?;
     owner::check_node(dir)?;
-    let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
-    let hangups = runtime.block_on(async { signals::listen_for_sighup() })?;
+    let hangups = signals::listen_for_sighup()?;
     let mut prepared = start::prepare(dir, passphrase.as_deref())?;
+    let runtime = prepared.start_runtime().context("cannot start the async runtime")?;
     let logs = LogFilter::begin_queued(&prepared.config, log)?;
     print_warnings(&prepared.config);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;

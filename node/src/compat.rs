@@ -623,7 +623,7 @@ pub(crate) mod in_peer_inbound {
                     InboundEvent { peer: from, session, kind }
                 }
             };
-            if !validator.validate(stored, ingress, stages, event).all(send) {
+            if !validator.validate(stored, ingress, stages, event, Default::default()).all(send) {
                 return;
             }
         }

@@ -161,7 +161,7 @@ impl Default for DiskConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct ExecutionConfig {
     /// Number of threads that execute a block in parallel. 1 executes sequentially, without worker threads; 0 uses one
-    /// thread for every two cores.
+    /// thread for every two `cores`.
     pub threads: usize,
 }
 

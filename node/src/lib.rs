@@ -26,7 +26,7 @@
 //! | [`validation`] | Validation of peers' blocks, votes and certificates |
 //! | [`membership`], [`evidence`] | The current membership for other threads; detection and proof of misbehaviour |
 //! | [`network`] | QUIC connections to peers and clients |
-//! | `threads` | Thread priorities, and ending the process if a long-lived thread or task panics |
+//! | `threads` | Sizes of the pools, thread priorities, and ending the process if a long-lived thread or task panics |
 //! | [`telemetry`] | Status, latency histograms, the log, the access log and the version |
 //! | [`config`] | `node.toml` and the node directory |
 //! | [`limits`] | The limits on queues, memory and time |

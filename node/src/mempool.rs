@@ -5,5 +5,6 @@
 
 pub mod admission;
 pub mod ingress;
+pub(crate) mod pipeline;
 pub mod pool;
 mod readers;

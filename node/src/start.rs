@@ -205,6 +205,15 @@ pub struct PreparedNode {
 }
 
 impl PreparedNode {
+    /// Starts the runtime on which to [`run`] the node, and makes this process plan for the node's `cores`. Call it before
+    /// opening a store.
+    ///
+    /// # Errors
+    /// If the runtime's I/O driver cannot be created.
+    pub fn start_runtime(&self) -> std::io::Result<tokio::runtime::Runtime> {
+        crate::threads::pools::plan_and_start_runtime(self.extra.cores)
+    }
+
     /// The public keys of this node's key files.
     fn own_keys(&self) -> Vec<PublicKey> {
         self.next_key.iter().chain([&self.key]).map(SecretKey::public).collect()

@@ -9,6 +9,7 @@ mod bft;
 mod block_cache;
 mod certificates;
 mod paxos;
+pub(crate) mod precheck;
 pub(crate) mod quorums;
 pub mod signature_cache;
 pub mod signature_pool;
@@ -33,6 +34,7 @@ use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 use self::block_cache::BlockCache;
 use self::certificates::AncestorLookup;
 pub use self::certificates::CommitSignature;
+use self::precheck::Prechecked;
 use crate::collections::drop_oldest::DropOldestQueue;
 use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
 use crate::evidence::fork::{CertifiedFork, ForkTracker};
@@ -168,6 +170,8 @@ pub struct MessageValidator {
     /// The last certificate that was verified.
     last_certificate: Option<Certificate>,
     pub(crate) quorums: quorums::ReachedQuorums,
+    /// What the signature pool has done for the message that is being validated.
+    pub(crate) prechecked: Prechecked,
 }
 
 impl MessageValidator {
@@ -194,6 +198,7 @@ impl MessageValidator {
             equivocations: EquivocationDetector::default(),
             last_certificate: None,
             quorums: quorums::ReachedQuorums::default(),
+            prechecked: Prechecked::default(),
         };
         stored
             .filter_map(|block| ValidatedBlock::of(&block))
@@ -307,7 +312,7 @@ impl MessageValidator {
         append: Append<BlockBytes>,
     ) -> Result<Append<ChainBlock>, ValidationError> {
         let (mut append, encoded) = take_blocks(append);
-        let decoded = encoded.into_iter().map(|bytes| Ok((Block::decode(bytes.as_slice())?, bytes)));
+        let decoded = Vec::from_iter(encoded.into_iter().map(|bytes| Ok((self.prechecked.decode(&bytes)?, bytes))));
         let ValidatedBlocks { previous, blocks, cut_at } = self.validate_blocks(stored, self.slot, decoded)?;
         append.previous = previous.unwrap_or(append.previous);
         append.commit = cut_at.map_or(append.commit, |last| clamp_commit(append.commit, last));
@@ -457,7 +462,11 @@ impl MessageValidator {
         if self.startup_tip.header().is_bft() && transactions.len() > SMALL_BATCH {
             proposers.check().map_err(invalid_block)?;
         }
-        let cached = self.signatures.known(&transactions);
+        let cached = if blocks.iter().all(|block| self.prechecked.covers(block)) {
+            vec![true; transactions.len()]
+        } else {
+            self.signatures.known(&transactions)
+        };
         let blocks: Vec<&Block> = blocks.iter().collect();
         let mut is_cached = cached.iter().copied();
         let signed_hashes = signatures::collect_signatures(&blocks, proposers, |_| is_cached.next().unwrap_or(false));

@@ -139,7 +139,14 @@ impl Body {
             }
             Items::Membership(record) => EncodedItems::Membership(record.clone()),
         };
-        codec::encode(&EncodedBody { items, certificate: self.certificate.clone() })
+        // A transaction's length takes up to three bytes, and a usual certificate less than 512.
+        let with_length =
+            |length: usize, transaction: &&Bytes| length.saturating_add(transaction.len()).saturating_add(3);
+        let length = match &items {
+            EncodedItems::Transactions(transactions) => transactions.iter().fold(512, with_length),
+            EncodedItems::Votes(_) | EncodedItems::Membership(_) => 0,
+        };
+        codec::encode_sized(&EncodedBody { items, certificate: self.certificate.clone() }, length)
     }
 
     /// Decodes a body from its canonical encoding.

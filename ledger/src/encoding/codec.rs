@@ -63,6 +63,8 @@ pub(crate) fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>
     }
 }
 
+const MAX_SPARE_BYTES: usize = 4096;
+
 /// A postcard output that appends to a vector. That of `postcard::to_extend` copies byte by byte.
 struct Appender<'b>(&'b mut Vec<u8>);
 
@@ -71,6 +73,10 @@ impl Flavor for Appender<'_> {
 
     #[inline]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        // Without spare room, the few bytes that follow a large field would make the vector copy that field again.
+        if data.len() > self.0.capacity().saturating_sub(self.0.len()) {
+            self.0.reserve(data.len().saturating_add((data.len() / 8).min(MAX_SPARE_BYTES)));
+        }
         self.0.extend_from_slice(data);
         Ok(())
     }

@@ -90,8 +90,6 @@ use crate::server::listener::{self, bind_listener, connection_limit};
 use crate::server::problem::{Problem, WRONG_METHOD};
 use crate::threads::panics::guard_task;
 
-/// Worker threads of the HTTP runtime.
-const WORKER_THREADS: usize = 2;
 /// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
 const MAX_BLOCKING_THREADS: usize = 16;
 /// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
@@ -248,7 +246,7 @@ impl HttpServer {
         // Reads that wait for the archive must not use up the threads for local reads.
         let archive_threads = if service.store.has_archive() { MAX_WAITING_READS } else { 0 };
         let runtime = Builder::new_multi_thread()
-            .worker_threads(WORKER_THREADS)
+            .worker_threads(crate::threads::pools::http_threads())
             .max_blocking_threads(MAX_BLOCKING_THREADS.saturating_add(archive_threads))
             .thread_name("http")
             .on_thread_start(crate::threads::priority::yield_to_writes)

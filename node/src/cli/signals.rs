@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use quipu_node::server::Shutdown;
 use quipu_node::start::reload::Reloader;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
@@ -25,9 +26,10 @@ pub(super) fn ignore_harmless() {
     }
 }
 
-/// Starts to record SIGHUP.
+/// Starts to record SIGHUP. Tokio's handler belongs to the process, so any later runtime delivers what it has recorded.
 pub(super) fn listen_for_sighup() -> anyhow::Result<Signal> {
-    signal(SignalKind::hangup()).context("cannot handle SIGHUP")
+    let runtime = Builder::new_current_thread().enable_io().build();
+    runtime.and_then(|runtime| runtime.block_on(async { signal(SignalKind::hangup()) })).context("cannot handle SIGHUP")
 }
 
 /// Reloads after each SIGHUP. Signals that arrive during a reload cause one more.

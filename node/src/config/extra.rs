@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
-use super::invalid::{InvalidSetting, SyntaxError};
+use super::invalid::{InvalidSetting, SyntaxError, check_range};
 use super::{AccessLogConfig, ArchiveConfig, ConfigFile, IndexConfig, TcpConfig, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["engine", "deny", "timing", "tcp", "proxy", "index", "archive", "access_log"];
+const SECTIONS: &[&str] = &["engine", "cores", "deny", "timing", "tcp", "proxy", "index", "archive", "access_log"];
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub struct ExtraSections {
     /// restart at a time. If the genesis has `engine = "bft"`, the node runs `bft` instead of `raft`, and `paxos` is an
     /// error.
     pub engine: EngineKind,
+    /// Number of cores that the node plans for, up to 1024. It sizes all thread pools: those of signatures, execution,
+    /// RocksDB, the network and HTTP. 0 takes the cores of the machine, or the CPU limit of the node's cgroup if that is lower.
+    pub(crate) cores: u16,
     /// Keys of nodes with which this node has no connection, as shown by `quipu node list`; at most 256. A denied voter
     /// counts as down. A reload applies the list.
     #[serde(with = "super::deny", skip_serializing_if = "Vec::is_empty")]
@@ -47,6 +50,7 @@ pub struct ExtraSections {
 
 impl ExtraSections {
     pub(super) fn check(&self, dir: &Path) -> Result<(), InvalidSetting> {
+        check_range("cores", self.cores.into(), 0..=1024)?;
         self.timing.check()?;
         self.proxy.check()?;
         self.archive.iter().try_for_each(|archive| archive.check(dir))
@@ -117,6 +121,19 @@ mod tests {
         ] {
             let error = engine(wrong).unwrap_err().to_string();
             assert!(error.contains("line ") && error.contains(advice), "{error}");
+        }
+    }
+
+    #[test]
+    fn cores_are_a_whole_number_up_to_1024_at_the_top_level() {
+        let check = |rest: &str| {
+            let (_, extra) = parse(&format!("{LISTEN}{rest}\n")).map_err(|error| error.to_string())?;
+            extra.check(Path::new("")).map(|()| extra.cores).map_err(|error| error.to_string())
+        };
+        assert_eq!(["", "cores = 1024"].map(check), [Ok(0), Ok(1024)]);
+        assert!(check("cores = 1025").unwrap_err().contains("between 0 and 1024"));
+        for wrong in ["cores = -1", "cores = 1.5", "cores = '8'", "[execution]\ncores = 8"] {
+            assert!(check(wrong).unwrap_err().contains("above the first [section]"), "{wrong}");
         }
     }
 

@@ -23,6 +23,7 @@ pub(super) fn probable_cause(text: &str, offset: usize) -> Option<&'static str> 
     let name = line.split(['#', '=']).next().unwrap_or_default().trim();
     let misplaced_setting = match &*name.to_ascii_lowercase() {
         "engine" => Some("write engine = \"raft\" or engine = \"paxos\", once, above the first [section]"),
+        "cores" => Some("write a whole number, such as cores = 8, once, above the first [section]"),
         "deny" => Some("write deny = [\"KEY\"], once, above the first [section]"),
         "proxy" if !line.contains('{') => {
             Some("write the proxy for tunnels as proxy = \"URL\", once, in the section [tcp]")

@@ -22,6 +22,7 @@ use crate::protocol::peer_extension::ExtendedPeerFrame;
 use crate::protocol::peer_v3::PeerFrameV3;
 use crate::replica::{Event, Input};
 use crate::telemetry::latency::PipelineLatencies;
+use crate::validation::precheck::Prechecked;
 use crate::validation::{MessageValidator, TipUpdate, ValidationError};
 
 /// Where a peer's frame goes.
@@ -114,9 +115,13 @@ impl FrameValidator {
         ingress: &IngressSender,
         stages: &PipelineLatencies,
         event: InboundEvent,
+        prechecked: Prechecked,
     ) -> impl Iterator<Item = LoopInput> + use<> {
         let InboundEvent { peer, session, .. } = event;
-        let input = match self.route(stored, stages, event) {
+        self.validator.prechecked = prechecked;
+        let route = self.route(stored, stages, event);
+        self.validator.prechecked = Prechecked::default();
+        let input = match route {
             Route::Replica(input) => Some(input),
             Route::Admission(transactions) => {
                 let dropped = ingress.offer_forwarded(peer, session, transactions);

@@ -15,12 +15,16 @@ use super::peer_inbound::FrameValidator;
 use super::port::LoopPort;
 use crate::collections::time_shared::TimeSharedQueue;
 use crate::inbox::LoopInput;
-use crate::network::{InboundEvent, InboundSender, QuotaSender};
+use crate::network::{InboundEvent, InboundKind, InboundSender, QuotaSender};
 use crate::telemetry::latency::PipelineLatencies;
+use crate::validation::precheck::{Precheck, Prechecked, Prechecker};
+
+/// An event that waits for validation, its share of its peer's quota, and its precheck if it has one.
+type QueuedEvent = (InboundEvent, OwnedSemaphorePermit, Option<Precheck>);
 
 /// The validation thread's ends of its queues.
 pub(crate) struct ValidationQueues {
-    inbound: mpsc::Receiver<(InboundEvent, OwnedSemaphorePermit)>,
+    inbound: mpsc::Receiver<QueuedEvent>,
     validated: LoopPort,
     bypass: Option<Arc<Bypass>>,
 }
@@ -40,15 +44,19 @@ impl ValidationQueues {
     }
 
     /// Passes each event through `validate` to the event loop, until that or the network is gone.
-    pub(crate) fn serve<I: IntoIterator<Item = LoopInput>>(self, mut validate: impl FnMut(InboundEvent) -> I) {
+    pub(crate) fn serve<I: IntoIterator<Item = LoopInput>>(
+        self,
+        mut validate: impl FnMut(InboundEvent, Prechecked) -> I,
+    ) {
         let mut waiting = TimeSharedQueue::new();
         while let Ok(first) = self.inbound.recv() {
             waiting.push(first.0.peer, first);
-            while let Some((event, permit)) = waiting.pop() {
+            while let Some((event, permit, precheck)) = waiting.pop() {
                 let peer = event.peer;
                 let started = Instant::now();
                 let mut permit = Some(permit);
-                let mut inputs = validate(event).into_iter();
+                let prechecked = precheck.map(Precheck::wait).unwrap_or_default();
+                let mut inputs = validate(event, prechecked).into_iter();
                 waiting.charge(peer, started.elapsed());
                 if !inputs.all(|input| self.validated.send((input, permit.take()))) {
                     return;
@@ -63,15 +71,25 @@ impl ValidationQueues {
 }
 
 /// Creates the queues from the network through validation to `validated`, and returns their ends in that order.
-pub(crate) fn validation_queues(engine: EngineKind, validated: LoopPort) -> (InboundSender, ValidationQueues) {
+pub(crate) fn validation_queues(
+    engine: EngineKind,
+    validated: LoopPort,
+    prechecker: Option<Prechecker>,
+) -> (InboundSender, ValidationQueues) {
     // The peers' quotas bound this channel.
     let (peer_events, inbound) = mpsc::channel();
     let has_unsigned_acks = matches!(engine, EngineKind::Raft | EngineKind::Paxos);
     let bypass = has_unsigned_acks.then(Arc::<Bypass>::default);
     let queues = ValidationQueues { inbound, validated: validated.clone(), bypass: bypass.clone() };
-    let deliver = move |event, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
+    let deliver = move |event: InboundEvent, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
         Some(event) => validated.send((event.into(), Some(permit))),
-        None => peer_events.send((event, permit)).is_ok(),
+        None => {
+            let precheck = match (&prechecker, &event.kind) {
+                (Some(prechecker), InboundKind::Frame { frame, .. }) => prechecker.start(event.peer, frame),
+                _ => None,
+            };
+            peer_events.send((event, permit, precheck)).is_ok()
+        }
     };
     (InboundSender::PerPeer(QuotaSender::new(deliver)), queues)
 }
@@ -85,7 +103,6 @@ mod tests {
 
     use super::*;
     use crate::limits::PEER_QUOTA_EVENTS;
-    use crate::network::InboundKind;
     use crate::protocol::any_frame::AnyFrame;
     use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame};
     use crate::replica::{Event, Input};
@@ -107,7 +124,7 @@ mod tests {
     #[test]
     fn a_flooding_peer_fills_only_its_own_quota_and_is_overtaken() {
         let (port, delivered) = LoopPort::new();
-        let (sender, queues) = validation_queues(EngineKind::Raft, port);
+        let (sender, queues) = validation_queues(EngineKind::Raft, port, None);
         let flood = || (0..1_000).take_while(|number| offer(&sender, 1, read(*number), 10)).count();
         assert_eq!(flood(), PEER_QUOTA_EVENTS);
         assert!(offer(&sender, 2, read(1_000), MAX_PEER_FRAME_BYTES));
@@ -115,7 +132,7 @@ mod tests {
 
         let (served, order) = mpsc::channel();
         std::thread::spawn(move || {
-            queues.serve(|event| {
+            queues.serve(|event, _| {
                 if let InboundKind::Frame { frame, .. } = event.kind {
                     served.send(*frame).ok()?;
                 }
@@ -133,7 +150,7 @@ mod tests {
     #[test]
     fn an_acknowledgement_takes_the_bypass_only_if_it_overtakes_nothing() {
         let (port, delivered) = LoopPort::new();
-        let (sender, queues) = validation_queues(EngineKind::Raft, port);
+        let (sender, queues) = validation_queues(EngineKind::Raft, port, None);
         let bypassed = || {
             offer(&sender, 2, PeerFrame::Engine(Message::Accepted(ack())), 10);
             delivered.try_recv().map(|(input, _)| input)
@@ -148,7 +165,7 @@ mod tests {
         assert!(bypassed().is_err(), "the read is queued");
         // Each validation takes two steps.
         let (step, steps) = crossbeam_channel::bounded(0);
-        std::thread::spawn(move || queues.serve(|_| steps.iter().nth(1).and(None)));
+        std::thread::spawn(move || queues.serve(|_, _| steps.iter().nth(1).and(None)));
         (0..3).for_each(|_| step.send(()).unwrap());
         assert!(bypassed().is_err(), "the earlier acknowledgement is being validated");
         drop(step);

@@ -1,5 +1,5 @@
-//! Admission of submitted transactions: the checks between the ingress queue and the mempool. One thread runs them, and
-//! verifies signatures in batches.
+//! Admission of submitted transactions: the checks between the ingress queue and the mempool. They run on batches, in
+//! the admission thread or on the signature pool (`pipeline.rs`).
 //!
 //! The checks run in a fixed order: size, network, known id, expiry, permissions, signature, and the limits for members
 //! without grants. See `docs/architecture.md`, "The path of a transaction".
@@ -37,6 +37,13 @@ pub struct AdmittedBatch {
     pub since: Instant,
 }
 
+/// A batch whose signatures have been checked. A transaction with an invalid one is an `Err`.
+pub(super) struct CheckedBatch {
+    results: Vec<Result<VerifiedTransaction, SignedTransaction>>,
+    submitters: Vec<Submitter>,
+    since: Instant,
+}
+
 /// The admission thread: takes transactions from the ingress queue, checks them and sends the valid ones to the event
 /// loop.
 pub struct Admitter {
@@ -63,31 +70,32 @@ impl Admitter {
 
     /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
     pub fn serve(&self, ingress: &IngressReceiver) -> bool {
-        self.serve_with(ingress, |batch| self.admitted.send(batch).is_ok())
-    }
-
-    /// Like [`Self::serve`], but gives the valid transactions to `deliver`.
-    pub(crate) fn serve_with(&self, ingress: &IngressReceiver, deliver: impl Fn(AdmittedBatch) -> bool) -> bool {
         let Some(batch) = ingress.next_batch() else {
             return false;
         };
+        self.finish(self.check_all(batch), ingress).is_none_or(|batch| self.admitted.send(batch).is_ok())
+    }
+
+    /// Runs the checks that do not depend on other batches, and responds to the transactions that fail before their
+    /// signature is verified.
+    pub(super) fn check_all(&self, batch: Vec<QueuedTransaction>) -> CheckedBatch {
         let started = Instant::now();
         let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
         for queued in &batch {
             let waited = started.saturating_duration_since(queued.since);
             self.stages.admission.queue.record(waited, 1);
         }
-        let transactions = self.admit(batch, ingress);
-        self.stages.admission.record_batch(started, count);
-        // Waiting time from here on is recorded as queueing for the replica stage.
-        let since = Instant::now();
-        transactions.is_empty() || deliver(AdmittedBatch { transactions, since })
-    }
-
-    /// Checks a batch, responds to the transactions that fail, and returns the rest.
-    fn admit(&self, batch: Vec<QueuedTransaction>, ingress: &IngressReceiver) -> Vec<(VerifiedTransaction, Submitter)> {
         let (transactions, submitters) = self.check_batch(batch);
         let results = self.verified.verify_all(transactions);
+        self.stages.admission.record_batch(started, count);
+        // Waiting time from here on is recorded as queueing for the replica stage.
+        CheckedBatch { results, submitters, since: Instant::now() }
+    }
+
+    /// Applies the limits for members without grants, and responds to the transactions that fail. Returns the rest, if
+    /// there is any.
+    pub(super) fn finish(&self, batch: CheckedBatch, ingress: &IngressReceiver) -> Option<AdmittedBatch> {
+        let CheckedBatch { results, submitters, since } = batch;
         let mut transactions = Vec::with_capacity(results.len());
         let mut readers = ingress.readers.lock();
         let members = self.members.in_force();
@@ -111,7 +119,7 @@ impl Admitter {
                 }
             }
         }
-        transactions
+        (!transactions.is_empty()).then_some(AdmittedBatch { transactions, since })
     }
 
     /// Runs every check except the signature check. Responds to the transactions that fail, and returns the rest with

@@ -260,24 +260,33 @@ impl IngressReceiver {
     /// empty and every sender is dropped.
     pub fn next_batch(&self) -> Option<Vec<QueuedTransaction>> {
         loop {
-            let mut queue = self.queue.lock();
-            let mut batch = Vec::new();
-            let mut bytes = 0_usize;
-            while batch.len() < ADMISSION_BATCH
-                && bytes < ADMISSION_BATCH_BYTES
-                && let Some((queued, length)) = queue.waiting.pop()
-            {
-                batch.push(queued);
-                bytes = bytes.saturating_add(length);
-            }
-            let remaining = queue.waiting.held().items;
-            queue.drain_rate.record_batch(Instant::now(), batch.len(), remaining);
-            drop(queue);
-            if !batch.is_empty() {
+            if let Some(batch) = self.take_batch(0).filter(|batch| !batch.is_empty()) {
                 return Some(batch);
             }
             self.wakeup.recv().ok()?;
         }
+    }
+
+    /// Returns at most one batch without waiting, unless there are fewer than `min_count` transactions and they do not
+    /// fill one.
+    pub(super) fn take_batch(&self, min_count: usize) -> Option<Vec<QueuedTransaction>> {
+        let mut queue = self.queue.lock();
+        let held = queue.waiting.held();
+        if held.items < min_count && held.bytes < ADMISSION_BATCH_BYTES {
+            return None;
+        }
+        let mut batch = Vec::with_capacity(held.items.min(ADMISSION_BATCH));
+        let mut bytes = 0_usize;
+        while batch.len() < ADMISSION_BATCH
+            && bytes < ADMISSION_BATCH_BYTES
+            && let Some((queued, length)) = queue.waiting.pop()
+        {
+            batch.push(queued);
+            bytes = bytes.saturating_add(length);
+        }
+        let remaining = queue.waiting.held().items;
+        queue.drain_rate.record_batch(Instant::now(), batch.len(), remaining);
+        Some(batch)
     }
 
     /// Marks a peer that forwarded a transaction with an invalid signature. From now on, everything it forwards shares

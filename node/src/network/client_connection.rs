@@ -308,7 +308,8 @@ const fn max_base_response_bytes(body: &RequestBody) -> usize {
 
 /// Encodes a response, or an error response if it would exceed the size limit.
 pub(super) fn encode(number: u64, response: ResponseBody) -> Bytes {
-    let bytes = codec::encode(&Response { number, answer: response });
+    // The replica's thread encodes each transaction's result, which fits in this without growing.
+    let bytes = codec::encode_sized(&Response { number, answer: response }, 128);
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();
     }

@@ -13,7 +13,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Governance;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::{Executor, Store};
+use quipu_ledger::store::{Executor, Store, planned_cores};
 use tokio::sync::{oneshot, watch};
 
 use super::identity::NodeIdentity;
@@ -41,6 +41,7 @@ use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
+use crate::mempool::pipeline;
 use crate::network::{
     ConnectionDirectory, InboundSender, Network, NetworkError, NetworkExtras, NetworkSettings, Peers, ReadLog,
 };
@@ -58,6 +59,7 @@ use crate::sync::snapshot_server::SnapshotServer;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 use crate::threads::panics::guard_thread;
+use crate::validation::precheck::Prechecker;
 use crate::validation::quorums::ReachedQuorums;
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::signature_pool::SignaturePool;
@@ -123,7 +125,9 @@ impl Components {
         let governance = committed_governance(&shared, &startup.base);
         let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
         let engine = startup.beginning.engine.kind();
-        let (peer_events, validation) = validation_queues(engine, port.clone());
+        let prechecker =
+            Prechecker { signatures: Arc::clone(&shared.signature_cache), status: Arc::clone(&shared.status) };
+        let (peer_events, validation) = validation_queues(engine, port.clone(), Some(prechecker));
         let listener = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
@@ -134,6 +138,7 @@ impl Components {
         let network = listener.start(prepared, peer_events, Arc::clone(&service))?;
         let http = serve_http(prepared, keys.in_use(), service)?;
         tracing::info!(node = node.name, slot = %node.slot, %engine, listen = %network.local_addr(),
+            cores = planned_cores(),
             http = http.as_ref().map(|http| http.address().to_string()),
             network = %prepared.genesis.network_id(), tip = %startup.tip.id(), "node started");
 
@@ -338,17 +343,17 @@ impl SharedHandles {
         events: &Sender<LoopEvent>,
     ) -> (IngressSender, IngressGauge) {
         let (ingress, queue) = IngressSender::new(self.members.clone());
-        let admitter = Admitter {
+        let admitter = Arc::new(Admitter {
             store: self.store.clone(),
             members: self.members.clone(),
             status: Arc::clone(&self.status),
             verified: Arc::clone(&self.signature_cache),
             admitted,
             stages: Arc::clone(&self.stages),
-        };
+        });
         let port = self.port.clone();
         spawn_essential("admit", events, move || {
-            while admitter.serve_with(&queue, |batch| port.send_admitted(batch, &admitter.admitted)) {}
+            pipeline::run(&admitter, &queue, |batch| port.send_admitted(batch, &admitter.admitted));
         });
         let gauge = ingress.load();
         (ingress, gauge)
@@ -367,7 +372,7 @@ impl SharedHandles {
         let stages = Arc::clone(&self.stages);
         spawn_essential("inspect", events, move || {
             let validator = queues.share(FrameValidator::new(validator, tip_updates), &stages);
-            queues.serve(|event| validator.lock().validate(&stored, &ingress, &stages, event));
+            queues.serve(|event, prechecked| validator.lock().validate(&stored, &ingress, &stages, event, prechecked));
         });
     }
 

@@ -12,7 +12,6 @@ use quipu_consensus::bft_message::{
 use quipu_consensus::message::{Message, VoteResponse};
 use quipu_crypto::id::{BlockId, Slot};
 use quipu_crypto::signature;
-use quipu_ledger::block::Block;
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::evidence::SignedHeader;
 use quipu_ledger::limits::MAX_BLOCK_BYTES;
@@ -91,7 +90,7 @@ impl MessageValidator {
     ) -> Result<Branch<ChainBlock>, ValidationError> {
         let mut decoded = Vec::new();
         for bytes in branch.blocks {
-            let block = Block::decode(bytes.as_slice())?;
+            let block = self.prechecked.decode(&bytes)?;
             let header = block.header();
             // A former leader could sign any number of valid blocks, only to have them verified.
             let oldest = if is_proposal { &self.local_tip } else { &self.match_point };

@@ -37,6 +37,10 @@ impl SignatureCache {
         Self { pool, ..Self::default() }
     }
 
+    pub(crate) const fn pool(&self) -> &SignaturePool {
+        &self.pool
+    }
+
     /// Returns whether every signature in `signed_hashes` is valid. It caches nothing, because the validator caches
     /// whole blocks.
     #[must_use]

@@ -28,6 +28,11 @@ impl<'a> Cluster<'a> {
         for name in NODES.into_iter().chain(["node4"]) {
             let dir = format!("{folder}/{name}");
             if fixture.path(&dir).exists() {
+                let path = fixture.path(&dir).join("node.toml");
+                let config = std::fs::read_to_string(&path).unwrap();
+                if name == "node1" && !config.starts_with("cores") {
+                    std::fs::write(path, format!("cores = 16\n{config}")).unwrap();
+                }
                 cluster.start_node(&dir);
             }
         }

@@ -38,6 +38,7 @@ mod ceremony;
 mod cli_reference;
 mod clients;
 mod clocks;
+mod cores;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
 mod cut_off;

@@ -1,4 +1,4 @@
-//! The Tokio runtime for QUIC connections, used by both the node and the command line.
+//! The Tokio runtime for QUIC connections, for the command line and the services that it runs.
 
 use std::{io, thread};
 

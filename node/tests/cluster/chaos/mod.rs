@@ -144,6 +144,9 @@ impl Lab {
             admin_addresses.borrow_mut().extend(config.operations.listen);
         };
         let processes = Processes::make_at(homes, Box::new(command), serve_metrics);
+        for (node, cores) in (0..nodes).zip([16, 2].into_iter().cycle()) {
+            processes.set(node, "cores", cores.into());
+        }
         let runtimes = (nodes..sites).map(|site| runtime(ground.clone(), site)).collect();
         Self {
             runtimes,

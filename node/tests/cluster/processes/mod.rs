@@ -164,9 +164,14 @@ impl Processes {
 
     /// Sets `engine` in a node's configuration, which takes effect at its next start.
     pub(crate) fn set_engine(&self, node: usize, engine: EngineKind) {
+        self.set(node, "engine", engine.to_string().into());
+    }
+
+    /// The same for any top-level setting.
+    pub(crate) fn set(&self, node: usize, name: &str, value: toml::Value) {
         let path = self.dir(node).join(config::CONFIG_FILE);
         let mut settings: toml::Table = toml::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
-        settings.insert("engine".to_owned(), engine.to_string().into());
+        settings.insert(name.to_owned(), value);
         std::fs::write(path, toml::to_string(&settings).unwrap()).unwrap();
     }
 

@@ -146,6 +146,11 @@ pub(super) fn restart_as(network: &Network, name: &str, version: Version) {
 }
 
 pub(super) fn start_as(network: &Network, name: &str, version: Version) {
+    if name == "node2" {
+        // The releases refuse this setting.
+        let cores = if matches!(version, Version::Current) { "cores = 16\n" } else { "" };
+        network.configure(name, |config| cores.to_owned() + &config.replace("cores = 16\n", ""));
+    }
     let mut start = network.command(&["network", "start", name]);
     said(start.env("QUIPU_NODE_BIN", version.node_program())).expect(0);
     assert_runs(network, name, version);

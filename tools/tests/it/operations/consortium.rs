@@ -70,10 +70,10 @@ impl Consortium {
     pub(super) fn found(engine: &str, random: StdRng) -> Self {
         let folder = Folder::new();
         let mut founding = Founding::new(folder.dir());
-        for name in FOUNDERS {
+        for (name, cores) in FOUNDERS.into_iter().zip([16, 2].into_iter().cycle()) {
             daemon::init(folder.dir(), name);
             let engine = if engine == "paxos" { "engine = \"paxos\"\n" } else { "" };
-            folder.configure(name, |config| engine.to_owned() + &config);
+            folder.configure(name, |config| format!("cores = {cores}\n{engine}{config}"));
             founding.organisation(name, &format!("{name}.admin"), &format!("{name}={name}.key"), &[name.to_owned()]);
         }
         let engine = if engine == "bft" { "--engine bft" } else { "" };

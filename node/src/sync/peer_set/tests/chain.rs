@@ -21,7 +21,7 @@ pub(crate) const LAST: Height = Height(101);
 /// The founders. A BFT chain has a fourth.
 const NODES: [u32; 3] = [1, 2, 3];
 /// The key of the member who writes.
-const WRITER: u32 = 100;
+pub(crate) const WRITER: u32 = 100;
 
 /// The chain, and a store that holds it.
 pub(crate) struct Chain {
