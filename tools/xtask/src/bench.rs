@@ -4,6 +4,7 @@
 //! The benchmarks that link RocksDB are built and run through cargo, so that xtask itself stays quick to build.
 
 mod archive;
+pub(crate) mod ceiling;
 mod etcd;
 mod failover;
 mod gateway;
@@ -23,6 +24,7 @@ pub(crate) mod ratios;
 mod report;
 mod restart;
 mod rules;
+pub(crate) mod soak;
 mod testbed;
 mod usage;
 mod witness;
@@ -34,6 +36,8 @@ use crate::{command, programs, setup};
 
 /// The arguments to `quipu bench` of the headline workload.
 const HEADLINE: &str = "--senders 200 --keys random --value-bytes 200 --clients 1024";
+/// Those of the payments workload.
+const PAYMENTS: &str = "--workload payments --senders 200 --ids random --clients 1024";
 
 #[derive(clap::Args)]
 #[command(
@@ -60,6 +64,10 @@ enum Benchmark {
     Links(links::LinksOptions),
     /// The time for a proof of the latest state beside steady writes, relative to a certified put.
     Proofs(proofs::ProofsOptions),
+    /// Each thread's CPU time for a put and a payment, with nodes that plan for 16 cores.
+    Ceiling(ceiling::CeilingOptions),
+    /// Memory, threads, files and latency during an hour of mixed load, with pruning, a gateway and a mirror.
+    Soak(soak::SoakOptions),
     /// The CPU time and the bytes written for a put as one store grows, without a network.
     Throughput {
         /// Number of puts.
@@ -126,6 +134,8 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Latency(options)) => interleaved::run(root, options),
         Some(Benchmark::Links(options)) => links::run(root, options),
         Some(Benchmark::Proofs(options)) => proofs::run(root, options),
+        Some(Benchmark::Ceiling(options)) => ceiling::run(root, options),
+        Some(Benchmark::Soak(options)) => soak::run(root, options),
         Some(Benchmark::Throughput { puts, keys, memory, threads }) => {
             run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}"))
         }

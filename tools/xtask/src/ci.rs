@@ -146,6 +146,8 @@ impl<'a> Suite<'a> {
             Part::Benchmarks => {
                 self.check("benchmark against etcd", |_| bench::ratios::check(root, &programs));
                 self.check("benchmark on long links", |_| bench::links::check(root, &programs));
+                self.check("benchmark of the ceiling", |_| bench::ceiling::check(root, &programs));
+                self.check("soak benchmark", |_| bench::soak::check(root, &programs));
             }
             Part::Installation => self.installation(),
             Part::Upgrades => self.upgrades()?,

@@ -72,6 +72,10 @@ impl RunningGateway {
         Self { process, address }
     }
 
+    pub(super) fn id(&self) -> u32 {
+        self.process.id()
+    }
+
     /// The report of one turn of [`run_callers`].
     pub(super) fn measure(
         &self,

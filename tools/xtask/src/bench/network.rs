@@ -22,12 +22,14 @@ pub(super) struct Network {
     pub(super) quipu: PathBuf,
     pub(super) dir: PathBuf,
     engine: Option<String>,
+    /// A library to load into its nodes.
+    pub(super) preload: Option<PathBuf>,
 }
 
 impl Network {
     pub(super) fn new(quipu: &Path, dir: PathBuf) -> Self {
         let quipu = quipu.to_owned();
-        Self { quipu, dir, engine: None }
+        Self { quipu, dir, engine: None, preload: None }
     }
 
     /// Sets the engine of the nodes. `None` leaves the choice to the program, which may have no such option.
@@ -45,6 +47,19 @@ impl Network {
         self.run(&arguments)
     }
 
+    /// Like [`Self::start`], with each node's `node.toml` changed by `edit`.
+    pub(super) fn start_configured(&self, nodes: &str, edit: impl Fn(String) -> String) -> anyhow::Result<Value> {
+        self.start(nodes)?;
+        self.stop()?;
+        for entry in std::fs::read_dir(&self.dir)? {
+            let path = entry?.path().join("node.toml");
+            if path.exists() {
+                std::fs::write(&path, edit(std::fs::read_to_string(&path)?))?;
+            }
+        }
+        self.start(nodes)
+    }
+
     pub(super) fn stop(&self) -> anyhow::Result<()> {
         self.run(&["network", "down"]).map(drop)
     }
@@ -59,6 +74,9 @@ impl Network {
         let mut command = Command::new(&self.quipu);
         command.args(["--output", "json"]).args(arguments).stdin(Stdio::null());
         command.env("QUIPU_NETWORK", &self.dir).env_remove("QUIPU_KEY");
+        if arguments.first() == Some(&"network") {
+            command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        }
         command
     }
 

@@ -17,7 +17,7 @@ use summary::Turn;
 
 use super::etcd::Etcd;
 use super::testbed::Testbed;
-use super::{HEADLINE, Programs, archive, failover, gateway, host, hosted, import, mirror, rules, witness};
+use super::{HEADLINE, PAYMENTS, Programs, archive, failover, gateway, host, hosted, import, mirror, rules, witness};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::programs::{self, PROGRAMS};
@@ -27,8 +27,6 @@ use crate::setup::{self, Purpose};
 const BATCH_PUTS: u64 = 100;
 /// The other arguments of such transactions. They are cheap to sign, so all builds get them signed during the run.
 const BATCHED: &str = "--senders 200 --keys random --value-bytes 200 --clients 128 --memory 128";
-/// The arguments of the payments workload.
-const PAYMENTS: &str = "--workload payments --senders 200 --ids random --clients 1024";
 /// The arguments of the reads workload, and the number of keys that it writes first.
 const READS: &str = "--workload mixed --reads 100 --keys uniform --value-bytes 200 --clients 1024";
 const READ_KEYS: u32 = 10_000;
