@@ -338,6 +338,8 @@ pub async fn run(
     logs: LogFilter,
     stop: impl Future<Output = ()>,
 ) -> Result<ExitReason, StartError> {
+    // A program that brings its own runtime has not done this yet.
+    crate::threads::pools::plan(prepared.extra.cores);
     let lock = lock_directory(&prepared.dir)?;
     if let Some(path) = prepared.extra.access_log.as_ref().map(|config| config.path(&prepared.dir)) {
         let log = AccessLog::open(&path).map_err(|source| StartError::File { path, source })?;
@@ -509,7 +511,8 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
         rollback_check::check_before_opening(prepared, data)?;
     }
     let store = if used {
-        Store::open_with(data, &options).map_err(|error| store_error(error.to_string()))?
+        let opened = Store::open_with_min_free(data, &options, prepared.config.min_free());
+        opened.map_err(|error| store_error(error.to_string()))?
     } else {
         match Store::create_with(data, network, &prepared.genesis.block(), incarnation, &options) {
             Err(quipu_ledger::store::OpenError::Exists { .. }) => Store::open_with(data, &options),

@@ -4088,7 +4088,7 @@ def check_false_result(proof, voters, by):
 
 def check_evidence(data, zero):
     """Which node has lied, and how."""
-    _, by, (name, proof), steps = decode(Evidence, data, 3 * 2**20)
+    _, by, (name, proof), steps = decode(Evidence, data, 64 * 2**20)
     voters, lie = Voters(zero), LIES[name]
     voters.follow(steps)
     keys = {voter.key: voter for voter in voters.known if voter.slot == by}
@@ -4123,7 +4123,7 @@ Overruled = structure(
 
 def check_overruled(data, zero):
     """What a majority has signed against a node that stopped: the words for it, and who has signed."""
-    _, (kind, held), against = decode(Overruled, data, 3 * 2**20)
+    _, (kind, held), against = decode(Overruled, data, 64 * 2**20)
     voters, _, naming = check_certified(against, zero, None)
     signed = names(signers(against.certified.certificate, voters.electorate))
     if kind == "result":
@@ -4740,7 +4740,7 @@ def run_proof(options, _, zero):
 
 def run_evidence(options, _, zero):
     with open(options.file, "rb") as file:
-        data = file.read(3 * 2**20 + 1)
+        data = file.read(64 * 2**20 + 1)
     if data[:1] == b"\xc0":  # version 192: what a node has left that stopped
         words, signed = check_overruled(data, read_block(zero))
         say("verified", "ok")

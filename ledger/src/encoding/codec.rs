@@ -63,6 +63,7 @@ pub(crate) fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>
     }
 }
 
+/// The most room that [`Appender`] reserves beyond a field that does not fit.
 const MAX_SPARE_BYTES: usize = 4096;
 
 /// A postcard output that appends to a vector. That of `postcard::to_extend` copies byte by byte.

@@ -174,6 +174,15 @@ impl Store {
         Self::load(Database::open(dir, options, &OpenMode::Write)?, options)
     }
 
+    /// Like [`Self::open_with`], with a [minimum of free space](Self::set_min_free) that also holds for the merges that
+    /// are due at once.
+    ///
+    /// # Errors
+    /// Like [`Self::open`].
+    pub fn open_with_min_free(dir: &Path, options: &StoreOptions, min_free: u64) -> Result<Self, OpenError> {
+        Self::load(Database::open_with_floor(dir, options, &OpenMode::Write, min_free)?, options)
+    }
+
     /// Opens the store in `dir` read-only. Nothing is written into `dir`: RocksDB's info log goes to `scratch`, and so
     /// does the index of the state journal, which the first state proof builds.
     ///

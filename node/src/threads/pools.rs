@@ -7,9 +7,14 @@ use std::num::NonZeroUsize;
 use quipu_ledger::store::{plan_for_cores, planned_cores};
 use tokio::runtime::{Builder, Runtime};
 
-/// Applies the setting `cores`, of which 0 keeps the default, and starts the runtime of the QUIC connections.
-pub(crate) fn plan_and_start_runtime(cores: u16) -> io::Result<Runtime> {
+/// Applies the setting `cores`, of which 0 keeps the default.
+pub(crate) fn plan(cores: u16) {
     NonZeroUsize::new(cores.into()).into_iter().for_each(plan_for_cores);
+}
+
+/// Also starts the runtime of the QUIC connections.
+pub(crate) fn plan_and_start_runtime(cores: u16) -> io::Result<Runtime> {
+    plan(cores);
     Builder::new_multi_thread().worker_threads(network_threads()).enable_all().build()
 }
 

@@ -63,6 +63,15 @@ fn a_node_without_the_space_for_a_merge_takes_writes_and_warns_until_it_has_it()
     assert_eq!(warnings(), ["room"]);
     network.ok("network up --detach");
     network.ok("tx put colour green");
+    // Without the operations endpoint, doctor judges by the files.
+    let config = network.read_text("node1/node.toml");
+    network.configure("node1", |config| {
+        let mut config: toml::Table = config.parse().unwrap();
+        config.remove("operations");
+        config.to_string()
+    });
+    assert_eq!(warnings(), ["room"]);
+    network.write("node1/node.toml", config);
 
     ballast.set_len(0).unwrap();
     wait_until("the warnings have ended", || warnings().is_empty());

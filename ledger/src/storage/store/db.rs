@@ -65,6 +65,8 @@ pub(crate) struct Database {
     writable: bool,
     /// False if merges were off at first, for lack of disk space.
     opened_with_merges: bool,
+    /// The free space, in bytes, that background work leaves alone until the store's owner sets another minimum.
+    first_floor: u64,
     is_scratch: AtomicBool,
     /// The sequence that samples which of execution's reads fill the block cache.
     cache_sampler: AtomicU32,
@@ -107,6 +109,16 @@ impl OpenMode<'_> {
 impl Database {
     /// Opens the database in `dir`.
     pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &OpenMode<'_>) -> Result<Self, OpenError> {
+        Self::open_with_floor(dir, settings, mode, settings.default_floor())
+    }
+
+    /// Like [`Self::open`], but starts no merge that would leave less than `floor` bytes free.
+    pub(super) fn open_with_floor(
+        dir: &Path,
+        settings: &StoreOptions,
+        mode: &OpenMode<'_>,
+        floor: u64,
+    ) -> Result<Self, OpenError> {
         let create = matches!(mode, OpenMode::Create);
         let incoming = dir.join(INCOMING_DIR);
         let is_installing = !has_store(dir)? && has_store(&incoming)?;
@@ -126,7 +138,7 @@ impl Database {
         }
         let writable = matches!(mode, OpenMode::Create | OpenMode::Write);
         // RocksDB starts merges while it opens, before the guard can stop it.
-        let opened_with_merges = !writable || merge_guard::all_tables_fit(dir, settings);
+        let opened_with_merges = !writable || merge_guard::all_tables_fit(dir, floor);
         let families = options::families(settings, opened_with_merges);
         let opened = match mode {
             OpenMode::Create | OpenMode::Write => {
@@ -143,8 +155,7 @@ impl Database {
                 let mut database = options::database(settings, Some(scratch));
                 // A secondary instance would need no stand-ins. But it opens every blob file, and silently stays at an
                 // old version once one is gone that is newer than the oldest live one.
-                wal_stand_ins::create(dir, scratch)?;
-                database.set_wal_dir(scratch);
+                database.set_wal_dir(wal_stand_ins::create(dir, scratch)?);
                 // A damaged table must show when a block is read from it, and not keep the others from being read.
                 database.set_paranoid_checks(false);
                 database.set_use_direct_reads(*direct);
@@ -162,6 +173,7 @@ impl Database {
             is_scratch: AtomicBool::new(false),
             writable,
             opened_with_merges,
+            first_floor: floor,
             cache_sampler: AtomicU32::new(0),
             overlay: SharedOverlay::new(tasks.clone()),
             overlay_capacity: options::overlay_capacity(settings),

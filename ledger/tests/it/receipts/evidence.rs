@@ -116,7 +116,6 @@ fn evidence_with_another_key_or_from_another_network_accuses_no_node() {
     assert_eq!(found, Err(EvidenceError::WrongNetwork));
 }
 
-/// A node that came later, and one that is gone: the evidence has the way to their keys, and no more than that.
 /// Regression: evidence had the limit of a receipt, which a few forced recoveries of a large membership exceed.
 #[test]
 fn evidence_with_many_large_membership_blocks_can_be_read() {
@@ -130,6 +129,7 @@ fn evidence_with_many_large_membership_blocks_can_be_read() {
     assert!(Evidence::decode(&evidence.encode()).unwrap() == evidence);
 }
 
+/// A node that came later, and one that is gone: the evidence has the way to their keys, and no more than that.
 #[test]
 fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
     let mut chain = Chain::founded(1);

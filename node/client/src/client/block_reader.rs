@@ -2,7 +2,8 @@
 //!
 //! A request asks for as many blocks as fit into [`REQUEST_BYTES`], judging by the last response. So the bytes in flight
 //! do not depend on the size of the blocks, and tiny blocks fill a long link too. The number of requests in flight grows
-//! while the responses come promptly, and shrinks when they queue, so that a narrow link causes no timeouts.
+//! while the responses come promptly, and shrinks when they queue, so that a narrow link causes no timeouts. It
+//! does not grow while the caller is the slower side, because further responses would only take memory.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -67,9 +68,11 @@ impl Window {
     }
 
     /// A step for each response at most doubles the size in one round trip, and thus the time of a response.
-    fn adapt(&mut self, response_time: Duration, timeout: Duration) {
+    /// `unread` responses have arrived, and wait for the caller.
+    fn adapt(&mut self, response_time: Duration, timeout: Duration, unread: usize) {
         let is_slow = response_time >= SLOW_RESPONSE || response_time.saturating_mul(4) > timeout;
-        let size = if is_slow { self.size.saturating_sub(1) } else { self.size.saturating_add(1) };
+        let growth = usize::from(unread < SMALLEST_WINDOW);
+        let size = if is_slow { self.size.saturating_sub(1) } else { self.size.saturating_add(growth) };
         self.size = size.max(SMALLEST_WINDOW).min(self.limit);
     }
 }
@@ -147,7 +150,8 @@ impl<T: Send + 'static> BlockReader<T> {
                 Ok((fetched, response_time)) => {
                     // The first requests are short, and their times say nothing about the longer ones that follow.
                     if self.is_single(*heights.start()) || fetched.is_full() {
-                        self.window.adapt(response_time, self.reader.timeout());
+                        let unread = self.pending.iter().filter(|(_, request)| request.is_finished()).count();
+                        self.window.adapt(response_time, self.reader.timeout(), unread);
                     }
                     fetched
                 }
@@ -266,7 +270,7 @@ mod tests {
             }
             let waited = waits.pop_front().unwrap();
             longest = longest.max(waited);
-            window.adapt(waited, timeout);
+            window.adapt(waited, timeout, 0);
         }
         (window.size, longest)
     }
@@ -280,6 +284,16 @@ mod tests {
             let (_, longest) = settle(round_trip, per_response, timeout);
             assert!(longest < timeout, "{longest:?} with {per_response:?} for each response");
         }
+    }
+
+    /// Regression: a mirror held 32 decoded responses while it waited for its database.
+    #[test]
+    fn the_window_stays_small_for_a_slow_caller() {
+        let mut window = Window::up_to(DEFAULT_WINDOW);
+        for _ in 0..200 {
+            window.adapt(Duration::from_millis(1), Duration::from_secs(10), window.size.saturating_sub(1));
+        }
+        assert_eq!(window.size, 5);
     }
 
     #[test]

@@ -60,5 +60,8 @@ fn a_precheck_lets_no_invalid_block_through() {
     for prechecked in [own(&with_forgery), own(&valid)] {
         assert!(validate(with_forgery.clone(), prechecked).unwrap_err().contains("signature is invalid"));
     }
+    // The validator does not verify again what a precheck vouches for.
+    let hashes = [Block::decode(with_forgery.1.blocks[0].as_slice()).unwrap().hash()].into();
+    assert_eq!(validate(with_forgery.clone(), Prechecked { hashes, ..Prechecked::default() }), Ok(()));
     assert!(validate(foreign.clone(), own(&foreign)).unwrap_err().contains("another network"));
 }

@@ -33,6 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(6);
 const KEYS: u64 = 6;
 /// The share of transactions that are submitted to two nodes at once.
 const TWICE_PERMILLE: u64 = 100;
+/// How often the first worker sends a burst, which is large enough for the pools of a node that plans for many cores.
+const BURST_PERMILLE: u64 = 50;
 /// The number of recent transactions that may be resubmitted.
 const EARLIER: usize = 16;
 
@@ -149,6 +151,9 @@ struct Worker {
 impl Worker {
     async fn work(mut self) -> Vec<Recorded> {
         while !self.shared.stop.load(Ordering::Relaxed) {
+            if self.name == 0 && self.random.chance(BURST_PERMILLE) {
+                self.burst().await;
+            }
             match self.random.below(100) {
                 0..5 => self.submit_again().await,
                 5..30 => {
@@ -252,9 +257,28 @@ impl Worker {
         self.submit(vec![require("counter", condition), put("counter", &next.to_string())]).await;
     }
 
+    /// Submits 32 transactions at once, of which the first writes 256 keys.
+    async fn burst(&mut self) {
+        let expires_at = expiry();
+        let transactions = Vec::from_iter((0..32).map(|number| {
+            let value = self.value();
+            let keys = if number == 0 { 0..256 } else { number..number + 1 };
+            let puts = keys.map(|key| put(&format!("burst/{key:032}"), &value)).collect();
+            fixture::signed_by(&self.shared.key, self.shared.network, expires_at, puts)
+        }));
+        let begin = self.shared.now();
+        let answers = transactions.iter().map(|transaction| self.client.submit(transaction, PATIENCE));
+        let answers = futures_util::future::join_all(answers).await;
+        for (transaction, answer) in transactions.iter().zip(answers) {
+            match answer {
+                Ok(answer @ ResponseBody::Executed(_)) => self.executed(None, begin, transaction.id(), Some(&answer)),
+                _ => self.unresolved.push((begin, transaction.id(), expires_at)),
+            }
+        }
+    }
+
     async fn submit(&mut self, operations: Vec<Operation>) {
-        // The outcome of a lost transaction is certain only after its expiry, which the end of a run waits for.
-        let expires_at = clock::wall().plus(quipu_testkit::by_tier(8_000, 20_000));
+        let expires_at = expiry();
         let key = &self.shared.key;
         let transaction = fixture::signed_by(key, self.shared.network, expires_at, operations);
         let id = transaction.id();
@@ -394,6 +418,11 @@ impl Worker {
         let end = self.shared.now();
         self.recorded.push(Recorded { client: self.name / WORKERS_A_CLIENT, node, begin, end, act });
     }
+}
+
+/// The outcome of a lost transaction is certain only after its expiry, which the end of a run waits for.
+fn expiry() -> TimeMs {
+    clock::wall().plus(quipu_testkit::by_tier(8_000, 20_000))
 }
 
 fn consistency(fresh: bool) -> Consistency {

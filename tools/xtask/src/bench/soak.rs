@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
 use quipu_testkit::Process;
@@ -26,6 +26,7 @@ const OLD_KEYS: &str = "--workload mixed --keys uniform --key-count 10000 --key-
 const NEW_KEYS: &str = "--keys random --rate 50";
 /// The pause between two rounds of a proof, a watch and puts through the gateway.
 const PAUSE: Duration = Duration::from_secs(1);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 const GATEWAY_PUTS: u32 = 5;
 
 #[derive(clap::Args)]
@@ -98,9 +99,13 @@ fn load(testbed: &Testbed<'_>, gateway: &RunningGateway) -> anyhow::Result<Value
                 put_through(gateway, &bearer, &random)?;
             }
             network.run(&["get", "soak/gateway", "--proof"])?;
-            // The watcher may have begun after the last block of an idle chain.
             thread::sleep(PAUSE);
-            ensure!(watcher.exit_status().is_none_or(|status| status.success()), "a watcher has failed");
+            // If the loads have ended, the watcher needs another write.
+            let started = Instant::now();
+            while watcher.exit_status().is_none() && started.elapsed() < WATCH_TIMEOUT {
+                put_through(gateway, &bearer, &random)?;
+            }
+            ensure!(watcher.exit_status().is_some_and(|status| status.success()), "a watcher got no event");
         }
         let [old, new] = loads.map(|load| load.join().map_err(|_panic| anyhow!("a load's thread panicked"))?);
         new.and(old)

@@ -286,7 +286,9 @@ fn copy(database: &Database, room: impl Fn() -> Result<u64, StoreError>) -> Resu
     let room = room()?;
     let oldest = files.first().map_or(0, |file| file.live);
     check_room(sizes.tables.saturating_add(oldest), room)?;
-    let budget = room.saturating_sub(sizes.tables).min(MAX_COPY.max(sizes.tables));
+    // Other families may be merged meanwhile. The oldest file is emptied in any case, because that is how space comes back.
+    let spare = room.saturating_sub(super::space::room(database.merge_space()?, 0));
+    let budget = spare.max(oldest).min(MAX_COPY.max(sizes.tables));
     let number = |count| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
     // RocksDB multiplies this by the number of files, and rounds down.
     let cutoff = ((number(files_to_empty(&files, budget)) + 0.5) / number(files.len())).min(1.0);

@@ -124,7 +124,7 @@ impl Compactor {
         deletion: Deletion,
     ) -> Result<Self, StoreError> {
         let trigger = usize::try_from(options.merge_at).unwrap_or(1).max(1);
-        let shared = Arc::new(Shared::new(database, pruned, options.default_floor(), deletion)?);
+        let shared = Arc::new(Shared::new(database, pruned, database.first_floor, deletion)?);
         let worker = CompactionWorker::new(Arc::clone(database), Arc::clone(&shared));
         let has_backlog = worker.level0_counts().into_iter().any(|tables| tables > MAX_ITERATED_TABLES);
         let mut compactor = Self { database: Arc::clone(database), shared, threads: Vec::new() };
@@ -146,7 +146,7 @@ impl Compactor {
             let _no_backoff = database.tasks.attempt(merge_guard::TASK, work);
         };
         // This precedes the first write, which a backlog of tables would stall.
-        step(options.default_floor());
+        step(self.database.first_floor);
         self.spawn("merge-guard", move || {
             loop {
                 thread::park_timeout(GUARD_INTERVAL);

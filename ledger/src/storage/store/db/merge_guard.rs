@@ -29,10 +29,10 @@ enum Allowed {
     All {
         backlog: i32,
     },
-    /// The newest `count` runs, once there are `runs` in all.
+    /// The newest `width` runs, once there are `trigger` in all.
     Newest {
-        count: i32,
-        runs: i32,
+        width: i32,
+        trigger: i32,
     },
     Nothing,
 }
@@ -42,26 +42,43 @@ pub(super) struct MergeGuard {
     merge_at: i32,
     /// What is in force for each of [`UNIVERSAL`], or `None` if that is not known.
     allowed: [Option<Allowed>; 4],
+    /// The bytes that each family's merges may write. RocksDB cannot cancel one merge and does not say whose is running,
+    /// so these shrink only while none is.
+    reserved: [u64; 4],
     is_first_step: bool,
 }
 
 impl MergeGuard {
     pub(super) fn new(database: &Database, options: &StoreOptions) -> Self {
         let allowed = if database.opened_with_merges { Allowed::All { backlog: 0 } } else { Allowed::Nothing };
-        Self { merge_at: options.merge_at, allowed: [Some(allowed); 4], is_first_step: true }
+        Self { merge_at: options.merge_at, allowed: [Some(allowed); 4], reserved: [0; 4], is_first_step: true }
     }
 
     /// Limits the merges to what fits in `free` bytes above `floor`. Fails if that holds any back.
     pub(super) fn step(&mut self, database: &Database, free: u64, floor: u64) -> Result<(), StoreError> {
+        let is_merging = database.db_int_property("rocksdb.num-running-compactions")? > 0;
+        self.step_while(is_merging, database, free, floor)
+    }
+
+    fn step_while(&mut self, is_merging: bool, database: &Database, free: u64, floor: u64) -> Result<(), StoreError> {
         let is_first_step = std::mem::take(&mut self.is_first_step);
-        let mut room = space::room(free, floor);
+        let needed = floor.saturating_add(database.merge_space()?);
+        // What a running merge has written is part of its reservation, and must not count twice.
+        let unfinished = if is_merging && free < needed { unfinished_tables(database)? } else { 0 };
+        let whole_room = space::room(free.saturating_add(unfinished), floor);
+        if !is_merging || free >= needed {
+            self.reserved = [0; 4];
+        }
+        let mut all_reserved: u64 = self.reserved.iter().sum();
         let mut is_limited = false;
         let mut result = Ok(());
         // The families can be merged at the same time, so they share the room.
-        for (family, in_force) in UNIVERSAL.into_iter().zip(&mut self.allowed) {
+        for ((family, in_force), reserved) in UNIVERSAL.into_iter().zip(&mut self.allowed).zip(&mut self.reserved) {
+            let of_others = all_reserved.saturating_sub(*reserved);
+            let room = whole_room.saturating_sub(of_others);
             let triggers = MergeTriggers::of(family, self.merge_at);
             let bytes = table_bytes(database, family)?;
-            let (allowed, needed) = match *in_force {
+            let (allowed, granted) = match *in_force {
                 _ if bytes > room => choose_newest(&sorted_runs(database, family)?, room, triggers.merge_at),
                 Some(Allowed::All { backlog: 0 }) if !is_first_step => (Allowed::All { backlog: 0 }, bytes),
                 before => {
@@ -74,9 +91,10 @@ impl MergeGuard {
                     (Allowed::All { backlog }, bytes)
                 }
             };
-            room = room.saturating_sub(needed);
+            *reserved = granted.max(*reserved);
+            all_reserved = of_others.saturating_add(*reserved);
             // With fewer runs, RocksDB would hardly merge anyway.
-            is_limited |= bytes > needed && count(sorted_runs(database, family)?.len()) > 1;
+            is_limited |= bytes > granted && count(sorted_runs(database, family)?.len()) > 1;
             if *in_force != Some(allowed) {
                 let applied = apply(database, family, allowed, triggers);
                 // An option can take effect even if setting it fails.
@@ -87,7 +105,7 @@ impl MergeGuard {
         if !is_limited {
             return result;
         }
-        let needed = floor.saturating_add(database.merge_space()?).div_ceil(1 << 20);
+        let needed = needed.div_ceil(1 << 20);
         let error = format!(
             "a merge needs {needed} MiB of free disk space with the reserve, and {} MiB are free. Large merges wait, so \
              reads get slower; enlarge the disk, or move backups to another one",
@@ -109,19 +127,28 @@ impl Store {
 }
 
 impl Database {
-    fn merge_space(&self) -> Result<u64, StoreError> {
+    pub(super) fn merge_space(&self) -> Result<u64, StoreError> {
         let add = |sum: u64, family| Ok(sum.saturating_add(table_bytes(self, family)?));
         UNIVERSAL.into_iter().try_fold(0, add).map(space::with_margin)
     }
 }
 
-/// Whether a copy of all tables in `dir` fits on its disk, so that any merge does. It is true for a new directory.
-pub(super) fn all_tables_fit(dir: &Path, options: &StoreOptions) -> bool {
+/// Whether a copy of all tables in `dir` fits above `floor`, so that any merge does. It is true for a new directory.
+pub(super) fn all_tables_fit(dir: &Path, floor: u64) -> bool {
+    tables_on_disk(dir) <= space::free_space(dir).map_or(0, |free| space::room(free, floor))
+}
+
+fn tables_on_disk(dir: &Path) -> u64 {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let tables = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "sst"));
-    let bytes: u64 = tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-    let room = space::free_space(dir).map_or(0, |free| space::room(free, options.default_floor()));
-    bytes <= room
+    tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+}
+
+/// The bytes of the tables that are not part of the database yet.
+fn unfinished_tables(database: &Database) -> Result<u64, StoreError> {
+    let subtract =
+        |rest: u64, family| Ok(rest.saturating_sub(database.int_property(family, "rocksdb.total-sst-files-size")?));
+    Family::ALL.into_iter().try_fold(tables_on_disk(database.dir()), subtract)
 }
 
 fn table_bytes(database: &Database, family: Family) -> Result<u64, StoreError> {
@@ -150,7 +177,7 @@ fn choose_newest(runs: &[u64], room: u64, merge_at: i32) -> (Allowed, u64) {
     if taken < merge_at.max(2) {
         return (Allowed::Nothing, 0);
     }
-    (Allowed::Newest { count: taken, runs: count(runs.len()) }, bytes)
+    (Allowed::Newest { width: taken, trigger: count(runs.len()) }, bytes)
 }
 
 fn count(runs: usize) -> i32 {
@@ -173,11 +200,11 @@ fn apply(database: &Database, family: Family, allowed: Allowed, usual: MergeTrig
             let choice = format!("size_ratio=1;min_merge_width=2;max_merge_width={}", u32::MAX);
             (MergeTriggers { slow_at, stop_at, ..usual }, choice)
         }
-        // RocksDB looks for `count` runs of similar size from the newest on, and with this ratio any are similar. Runs
+        // RocksDB looks for `width` runs of similar size from the newest on, and with this ratio any are similar. Runs
         // that are being merged do not count towards the trigger, so it starts no second merge of older ones.
-        Allowed::Newest { count, runs } => {
-            let choice = format!("size_ratio={};min_merge_width={count};max_merge_width={count}", i32::MAX);
-            (MergeTriggers { merge_at: runs, ..limited }, choice)
+        Allowed::Newest { width, trigger } => {
+            let choice = format!("size_ratio={};min_merge_width={width};max_merge_width={width}", i32::MAX);
+            (MergeTriggers { merge_at: trigger, ..limited }, choice)
         }
         Allowed::Nothing => (limited, "size_ratio=1".to_owned()),
     };

@@ -9,25 +9,27 @@ use std::path::{Path, PathBuf};
 
 use crate::storage::store::error::StoreError;
 
-/// Replaces the stand-ins in `scratch` with those for the database in `dir`.
-pub(super) fn create(dir: &Path, scratch: &Path) -> Result<(), StoreError> {
+/// The folder of the stand-ins in a scratch directory, which may have other files of the caller's.
+const FOLDER: &str = "quipu-wal-stand-ins";
+
+/// Replaces the stand-ins under `scratch` with those for the database in `dir`, and returns their folder.
+pub(super) fn create(dir: &Path, scratch: &Path) -> Result<PathBuf, StoreError> {
+    let folder = scratch.join(FOLDER);
     let create = || -> io::Result<()> {
-        if fs::canonicalize(scratch)? == fs::canonicalize(dir)? {
-            return Err(io::Error::other("it is the store's own directory"));
-        }
-        wal_files(scratch)?.into_iter().try_for_each(fs::remove_file)?;
+        fs::create_dir_all(&folder)?;
+        wal_files(&folder)?.into_iter().try_for_each(fs::remove_file)?;
         let mut closed = wal_files(dir)?;
         // The newest file is still open, so it has no recorded length.
         closed.pop();
         for path in closed {
             // A flush may have deleted it meanwhile.
             if let Some((name, metadata)) = path.file_name().zip(path.metadata().ok()) {
-                File::create_new(scratch.join(name))?.set_len(metadata.len())?;
+                File::create_new(folder.join(name))?.set_len(metadata.len())?;
             }
         }
         Ok(())
     };
-    create().map_err(|error| StoreError::System {
+    create().map(|()| folder).map_err(|error| StoreError::System {
         what: "preparing a directory for uncached reads",
         error: format!("{}: {error}", scratch.display()),
     })

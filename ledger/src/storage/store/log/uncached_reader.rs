@@ -206,10 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_own_directory_is_refused_as_scratch_and_keeps_its_wal() {
+    fn the_callers_files_in_the_scratch_directory_stay() {
         let bodies = Bodies::new(1);
-        let wal = with_extension(bodies.dir.path(), "log");
-        assert!(open(bodies.dir.path(), bodies.dir.path()).is_err());
-        assert_eq!(with_extension(bodies.dir.path(), "log"), wal);
+        let own = bodies.scratch.path().join("20300101.log");
+        std::fs::write(&own, "kept").unwrap();
+        assert!(has_body(&bodies.reader(), 1));
+        assert_eq!(std::fs::read(own).unwrap(), b"kept");
     }
 }

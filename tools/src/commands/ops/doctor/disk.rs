@@ -1,7 +1,7 @@
 //! The disk checks of `doctor`: the store, free space, the file system type, and fsync latency, which every transaction
 //! waits for.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -39,7 +39,8 @@ pub(super) fn run_checks(prepared: &PreparedNode, key: PublicKey, running: bool)
         )),
         Ok(stats) => {
             let free = stats.f_bavail.saturating_mul(stats.f_frsize);
-            let merge_mib = merge_space(prepared, &data, running).unwrap_or(0).div_ceil(1 << 20);
+            let merge_mib =
+                merge_space(prepared, &data, running).unwrap_or_else(|| max_merge_space(&data)).div_ceil(1 << 20);
             diagnoses.push(check_free_space(free >> 20, prepared.config.min_free() >> 20, merge_mib));
         }
         Err(error) => diagnoses.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
@@ -131,6 +132,14 @@ fn merge_space(prepared: &PreparedNode, data: &Path, running: bool) -> Option<u6
     }
     let scratch = tempfile::tempdir().ok()?;
     Store::open_read_only(data, scratch.path()).ok()?.merge_space().ok()
+}
+
+/// An upper bound for a store that cannot be asked: 4/3 of all its tables.
+fn max_merge_space(data: &Path) -> u64 {
+    let files = fs::read_dir(data).into_iter().flatten().flatten();
+    let tables = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "sst"));
+    let bytes: u64 = tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    bytes.saturating_add(bytes / 3)
 }
 
 fn check_free_space(free_mib: u64, min_free_mib: u64, merge_mib: u64) -> Diagnosis {

@@ -6,7 +6,8 @@ use procfs::process::Process;
 
 use crate::bench::usage::cpu_seconds_of;
 
-/// Each thread that waits for a pool, and that pool. Release 0.5 has `check`; nothing waits for `verify`.
+/// Each thread that waits for a pool, and that pool. Release 0.5 has `check`. The callers of `verify` keep several
+/// batches in it, so waiting for one does not limit their rate.
 const WAITS_FOR: [(&str, &str); 4] =
     [("admit", "check"), ("inspect", "check"), ("executor", "execute"), ("executor", "read")];
 /// Groups whose threads work on independent tasks.
