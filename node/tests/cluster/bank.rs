@@ -122,9 +122,9 @@ fn join_from_a_snapshot(lab: &mut Lab, shared: &Shared) {
     lab.processes.wait_until("the node is far behind", || shared.height.load(Ordering::Relaxed) > far);
     let path = lab.processes.dir(LATE_NODE).join(config::CONFIG_FILE);
     let usual = std::fs::read_to_string(&path).unwrap();
-    let mut eager: config::ConfigFile = toml::from_str(&usual).unwrap();
-    eager.history.snapshot_blocks = SNAPSHOT_BLOCKS;
-    std::fs::write(&path, eager.to_toml()).unwrap();
+    let mut eager: toml::Table = toml::from_str(&usual).unwrap();
+    eager["history"]["snapshot_blocks"] = i64::try_from(SNAPSHOT_BLOCKS).unwrap().into();
+    std::fs::write(&path, eager.to_string()).unwrap();
     // The lag monitor requests state sync in the same way, but replication would catch the node up before its first check.
     std::fs::create_dir(lab.processes.dir(LATE_NODE).join("arrival")).unwrap();
     lab.launch(LATE_NODE);

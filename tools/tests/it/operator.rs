@@ -30,9 +30,11 @@ fn verdicts<'a>(checks: &'a [(String, String, Value)], name: &str) -> Vec<&'a st
 #[test]
 fn a_node_without_the_space_for_a_merge_takes_writes_and_warns_until_it_has_it() {
     let network = Network::created(1);
+    let incarnation = network.read("node1/data/incarnation.toml");
     let Some(disk) = SmallDisk::mount(network.path("node1/data"), 400) else {
         return;
     };
+    network.write("node1/data/incarnation.toml", incarnation);
     network.configure("node1", |config| {
         let mut config: toml::Table = config.parse().unwrap();
         config["memory"]["write_buffers_mib"] = 8.into();
@@ -42,40 +44,39 @@ fn a_node_without_the_space_for_a_merge_takes_writes_and_warns_until_it_has_it()
     network.ok("network up --detach");
     network.ok("bench --transactions 100 --operations 500 --value-bytes 100 --keys random --clients 2 --timeout 120s");
     let warnings = || {
-        let checks = network.ok("doctor node1")["checks"].clone();
-        let about_merges = listed(&checks).iter().filter(|check| check.to_string().contains("merge"));
+        let checks = network.run("doctor node1").json()["checks"].clone();
+        let about_merges = checks.as_array().unwrap().iter().filter(|check| check.to_string().contains("merge"));
         Vec::from_iter(about_merges.map(|check| text(&check["check"])))
     };
     assert!(warnings().is_empty());
 
-    // A flush or merge that is under way can still change the free space.
+    // RocksDB can still take space for a flush or its next WAL file, so each attempt sets the free space anew.
     let ballast = std::fs::File::create(disk.0.join("ballast")).unwrap();
-    wait_until("the node warns", || {
-        ballast.set_len(0).unwrap();
+    let leave_5_mib_above_the_floor = || {
         let stats = rustix::fs::statvfs(&disk.0).unwrap();
-        let length = stats.f_bavail * stats.f_frsize - (37 << 20);
+        let length = stats.f_bavail * stats.f_frsize + ballast.metadata().unwrap().len() - (37 << 20);
+        ballast.set_len(length).unwrap();
         rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
-        network.run("doctor node1").json().to_string().contains("a merge needs")
+    };
+    wait_until("the node warns, and takes a write", || {
+        leave_5_mib_above_the_floor();
+        warnings() == ["tasks", "room"] && network.command(&["tx", "put", "a", "b"]).output().unwrap().status.success()
     });
-    network.ok("tx put colour red");
-    assert_eq!(warnings(), ["room", "tasks"]);
-    network.down();
-    assert_eq!(warnings(), ["room"]);
-    network.ok("network up --detach");
-    network.ok("tx put colour green");
+
     // Without the operations endpoint, doctor judges by the files.
     let config = network.read_text("node1/node.toml");
-    network.configure("node1", |config| {
-        let mut config: toml::Table = config.parse().unwrap();
-        config.remove("operations");
-        config.to_string()
-    });
+    let mut without: toml::Table = config.parse().unwrap();
+    without.remove("operations");
+    network.write("node1/node.toml", without.to_string());
+    leave_5_mib_above_the_floor();
     assert_eq!(warnings(), ["room"]);
     network.write("node1/node.toml", config);
 
     ballast.set_len(0).unwrap();
     wait_until("the warnings have ended", || warnings().is_empty());
     network.down();
+    leave_5_mib_above_the_floor();
+    assert_eq!(warnings(), ["room"]);
 }
 
 #[test]

@@ -37,11 +37,21 @@ impl Spaces {
                 return None;
             }
         }
-        let entered = std::thread::spawn({
-            let file = made.spaces[0].1.try_clone().ok()?;
-            move || move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).is_ok()
-        });
-        entered.join().unwrap_or(false).then_some(made)
+        let entered = std::thread::scope(|scope| scope.spawn(|| made.divide_ports()).join());
+        entered.unwrap_or(false).then_some(made)
+    }
+
+    /// Gives each site its own ephemeral ports, and returns whether this thread can enter the sites. The switch binds a
+    /// sender's port at the receiver's site, where a socket on the wildcard address could otherwise have it.
+    fn divide_ports(&self) -> bool {
+        self.spaces.iter().zip((20_000..).step_by(2_000)).all(|((_, file), first): (_, u32)| {
+            let is_entered = move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).is_ok();
+            if is_entered {
+                let range = format!("{first} {}", first + 1_999);
+                let _may_be_read_only = std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", range);
+            }
+            is_entered
+        })
     }
 
     pub(crate) fn name(&self, site: usize) -> &str {
