@@ -176,7 +176,9 @@ pub(crate) mod tests {
         let transactions = vec![signed(0); 2 * MIN_CHUNK_SIGNATURES];
         let all_started = std::sync::Arc::new(std::sync::Barrier::new(2));
         let jobs = [(); 2].map(|()| {
-            let (own, all_started, transactions) = (pool.clone(), all_started.clone(), transactions.clone());
+            let own = pool.clone();
+            let all_started = all_started.clone();
+            let transactions = transactions.clone();
             pool.start(move || {
                 all_started.wait();
                 let hashes = Vec::from_iter(transactions.iter().map(SignedTransaction::signed_hash));

@@ -19,7 +19,7 @@ fn only_the_global_options_are_under_their_heading() {
         let under_heading =
             command.get_arguments().filter(|argument| argument.get_help_heading() == Some("Global options"));
         let options: Vec<&str> = under_heading.map(|argument| argument.get_id().as_str()).collect();
-        assert_eq!(options, ["output", "network", "contacts", "timeout", "connect_key"], "{name}");
+        assert_eq!(options, ["output", "network", "contacts", "tcp_routes", "timeout", "connect_key"], "{name}");
         let global = command.get_arguments().filter(|argument| argument.is_global_set());
         assert_eq!(global.count(), options.len(), "{name}");
     }

@@ -49,8 +49,11 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
     let scratch = tempfile::tempdir().unwrap();
     let blocks = aged::chain(quipu_testkit::by_tier(80, 400), 5_000);
     let store = aged::write(dir.path(), &blocks[..4], 1, &eager());
-    // Only the names: the open store deletes tables and logs meanwhile.
-    let blobs = with_extension(dir.path(), "blob");
+    // The state's small blob files are merged, so take those of the bodies. Bytes 8 to 11 of a blob file are the id of
+    // its column family, and RocksDB's default family has id 0.
+    let bodies_id = (1_u32..).zip(Family::ALL).find(|(_, family)| *family == Family::Bodies).unwrap().0;
+    let mut blobs = with_extension(dir.path(), "blob");
+    blobs.retain(|path| std::fs::read(path).is_ok_and(|bytes| bytes.get(8..12) == Some(&bodies_id.to_le_bytes())));
     // The scrubber's view, whose tables are about to be compacted away.
     let tables = store.tables(scratch.path()).unwrap();
     aged::extend(&store, &blocks[4..], 1);

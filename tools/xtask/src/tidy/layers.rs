@@ -30,7 +30,6 @@ const LAYERS: &[Layers] = &[
             "start",
             "witness",
             "api",
-            "server",
             "event_loop sync backup",
             "storage",
             "archive",
@@ -40,6 +39,7 @@ const LAYERS: &[Layers] = &[
             "validation",
             "membership evidence",
             "network",
+            "server",
             "threads",
             "telemetry",
             "config",
@@ -129,6 +129,7 @@ const LAYERS: &[Layers] = &[
             "db",
             "error tasks",
             "schema",
+            "cores",
         ],
     },
     Layers {
