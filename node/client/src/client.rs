@@ -62,6 +62,7 @@ pub mod rules;
 mod seed_node;
 mod sender_proof;
 mod settle;
+mod shared_attempt;
 mod shortcuts;
 mod submit;
 #[cfg(feature = "private")]

@@ -9,8 +9,8 @@
 //! monitor is needed because a dead machine does not close its connections; it only stops acknowledging packets.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,10 +18,11 @@ use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use quipu_crypto::id::{NetworkId, Term};
 use quipu_ledger::codec;
-use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use super::shared_attempt::SharedAttempt;
 use crate::protocol::{CloseCode, MAX_PENDING_REQUESTS, MAX_RESPONSE_BYTES, RequestBody, Response, ResponseBody};
 use crate::transport::close::close;
 use crate::transport::frame::{FrameBatch, FrameError, FrameReader};
@@ -73,9 +74,10 @@ pub(crate) enum OverloadPolicy {
 pub(crate) struct NodeConnection {
     pub(crate) connection: quinn::Connection,
     /// The network in the node's status, once the client has asked. `None` if the node has sent another response.
-    pub(super) network: OnceCell<Option<NetworkId>>,
+    pub(super) network: OnceLock<Option<NetworkId>>,
+    pub(super) asking_for_network: SharedAttempt<Option<NetworkId>>,
     /// The term in that status.
-    pub(super) term: OnceCell<Term>,
+    pub(super) term: OnceLock<Term>,
     pub(super) is_tunnel: bool,
     outgoing: mpsc::Sender<Bytes>,
     in_flight: Arc<InFlightRequests>,
@@ -130,8 +132,9 @@ impl NodeConnection {
         let monitor = tokio::spawn(monitor.run());
         Self {
             connection,
-            network: OnceCell::new(),
-            term: OnceCell::new(),
+            network: OnceLock::new(),
+            asking_for_network: SharedAttempt::default(),
+            term: OnceLock::new(),
             is_tunnel,
             outgoing,
             in_flight,

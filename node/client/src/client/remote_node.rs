@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::connection::{NodeConnection, NodeConnectionError, OverloadPolicy};
 use super::dial::{Dialler, to_attempt_error};
+use super::shared_attempt::SharedAttempt;
 use super::throttle::Throttle;
 use crate::Endpoint;
 use crate::protocol::{AnyRequestBody, CloseCode, RETRY_AFTER_MS, Rejection, RequestBody, ResponseBody};
@@ -114,8 +115,8 @@ impl ExpectedNetwork {
     /// the request once it has. A listed one gets it at once, which saves a round trip, and its response waits.
     async fn check_and_send(
         self,
-        connection: &NodeConnection,
-        dialler: &Dialler,
+        connection: &Arc<NodeConnection>,
+        dialler: &Arc<Dialler>,
         request: &EncodedRequest,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, AttemptError> {
@@ -124,21 +125,11 @@ impl ExpectedNetwork {
         if self.is_listed && request.is_submission {
             return exchange.await;
         }
-        let ask = async || {
-            let mut status = EncodedRequest::new(&AnyRequestBody::Base(RequestBody::Status), false);
-            status.timeout_multiplier = request.timeout_multiplier;
-            match RemoteNode::exchange(connection, dialler, &status, &AtomicBool::new(false)).await? {
-                ResponseBody::Status(status) => {
-                    let _is_first = connection.term.set(status.term);
-                    Ok(Some(status.network))
-                }
-                _ => Ok::<_, AttemptError>(None),
-            }
-        };
         let check = async {
-            match connection.network.get_or_try_init(ask).await? {
-                reported if self.is_met_by(Some(reported)) => Ok(()),
-                Some(other) => Err(AttemptError::OtherNetwork(*other)),
+            let ask = ask_for_network(Arc::clone(connection), Arc::clone(dialler), request.timeout_multiplier);
+            match connection.asking_for_network.join_or_run(Box::pin(ask)).await? {
+                reported if self.is_met_by(Some(&reported)) => Ok(()),
+                Some(other) => Err(AttemptError::OtherNetwork(other)),
                 None => Err(AttemptError::Unreachable("it does not say to which ledger it belongs".to_owned())),
             }
         };
@@ -147,6 +138,37 @@ impl ExpectedNetwork {
         }
         check.await?;
         exchange.await
+    }
+}
+
+/// Sets and returns [`NodeConnection::network`].
+async fn ask_for_network(
+    connection: Arc<NodeConnection>,
+    dialler: Arc<Dialler>,
+    timeout_multiplier: u32,
+) -> Result<Option<NetworkId>, AttemptError> {
+    if let Some(network) = connection.network.get() {
+        return Ok(*network);
+    }
+    let mut status = EncodedRequest::new(&AnyRequestBody::Base(RequestBody::Status), false);
+    status.timeout_multiplier = timeout_multiplier;
+    let reported = match RemoteNode::exchange(&connection, &dialler, &status, &AtomicBool::new(false)).await? {
+        ResponseBody::Status(status) => {
+            connection.term.get_or_init(|| status.term);
+            Some(status.network)
+        }
+        _ => None,
+    };
+    Ok(*connection.network.get_or_init(|| reported))
+}
+
+/// The latest connection to a node.
+#[derive(Debug, Default)]
+struct Link(RwLock<Option<Arc<NodeConnection>>>);
+
+impl Link {
+    fn if_open(&self) -> Option<Arc<NodeConnection>> {
+        self.0.read().as_ref().filter(|link| !link.is_closed()).cloned()
     }
 }
 
@@ -160,9 +182,9 @@ pub(crate) struct RemoteNode {
     pub(crate) unexpected_key: Mutex<Option<(String, PublicKey)>>,
     /// `None` for a client that knows no genesis.
     expected: Option<ExpectedNetwork>,
-    link: RwLock<Option<Arc<NodeConnection>>>,
+    link: Arc<Link>,
     throttle: Throttle,
-    connecting: tokio::sync::Mutex<Option<(Instant, AttemptError)>>,
+    connecting: SharedAttempt<Arc<NodeConnection>>,
 }
 
 impl RemoteNode {
@@ -178,9 +200,9 @@ impl RemoteNode {
             names,
             unexpected_key: Mutex::new(None),
             expected: None,
-            link: RwLock::new(None),
+            link: Arc::default(),
             throttle: Throttle::default(),
-            connecting: tokio::sync::Mutex::new(None),
+            connecting: SharedAttempt::default(),
         }
     }
 
@@ -194,7 +216,7 @@ impl RemoteNode {
     /// While the node is overloaded, the throttle answers some submissions locally with *busy*.
     pub(crate) async fn call(
         &self,
-        dialler: &Dialler,
+        dialler: &Arc<Dialler>,
         request: &EncodedRequest,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, AttemptError> {
@@ -211,7 +233,7 @@ impl RemoteNode {
 
     async fn send(
         &self,
-        dialler: &Dialler,
+        dialler: &Arc<Dialler>,
         request: &EncodedRequest,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, AttemptError> {
@@ -257,35 +279,28 @@ impl RemoteNode {
     }
 
     /// Returns the open connection, or makes a new one.
-    async fn link(&self, dialler: &Dialler) -> Result<Arc<NodeConnection>, AttemptError> {
+    async fn link(&self, dialler: &Arc<Dialler>) -> Result<Arc<NodeConnection>, AttemptError> {
         if let Some(connection) = self.open_connection() {
             return Ok(connection);
         }
-        let requested_at = Instant::now();
-        let mut last_failure = self.connecting.lock().await;
-        if let Some(connection) = self.open_connection() {
-            return Ok(connection);
-        }
-        if let Some((failed_at, failure)) = &*last_failure
-            && *failed_at >= requested_at
-        {
-            return Err(failure.clone());
-        }
-        match dialler.connect(&self.names, self.endpoint.key).await {
-            Ok(connection) => {
-                let connection = Arc::new(connection);
-                *self.link.write() = Some(Arc::clone(&connection));
-                *last_failure = None;
-                Ok(connection)
+        let link = Arc::clone(&self.link);
+        let dialler = Arc::clone(dialler);
+        let names = self.names.clone();
+        let key = self.endpoint.key;
+        let connect = async move {
+            // Another attempt may have ended since the check above.
+            if let Some(connection) = link.if_open() {
+                return Ok(connection);
             }
-            Err(failure) => {
-                if let AttemptError::KeyMismatch(address, key) = &failure {
-                    *self.unexpected_key.lock() = Some((address.clone(), *key));
-                }
-                *last_failure = Some((Instant::now(), failure.clone()));
-                Err(failure)
-            }
+            let connection = Arc::new(dialler.connect(&names, key).await?);
+            *link.0.write() = Some(Arc::clone(&connection));
+            Ok(connection)
+        };
+        let result = self.connecting.join_or_run(Box::pin(connect)).await;
+        if let Err(AttemptError::KeyMismatch(address, key)) = &result {
+            *self.unexpected_key.lock() = Some((address.clone(), *key));
         }
+        result
     }
 
     /// The milliseconds to wait, if the node is connected and the throttle would reject a submission now.
@@ -310,18 +325,17 @@ impl RemoteNode {
     }
 
     /// Connects if necessary.
-    pub(crate) async fn connect(&self, dialler: &Dialler) -> Result<(), AttemptError> {
+    pub(crate) async fn connect(&self, dialler: &Arc<Dialler>) -> Result<(), AttemptError> {
         self.link(dialler).await.map(drop)
     }
 
     fn open_connection(&self) -> Option<Arc<NodeConnection>> {
-        let link = self.link.read();
-        link.as_ref().filter(|link| !link.is_closed()).cloned()
+        self.link.if_open()
     }
 
     /// Closes this node's connection. The future completes once the packet that tells the node has been sent.
     pub(crate) fn disconnect(&self) -> impl Future<Output = ()> + use<> {
-        let link = self.link.write().take().filter(|link| !link.is_closed());
+        let link = self.link.0.write().take().filter(|link| !link.is_closed());
         // A process that exits with unread data resets TCP, which ends some forwarders.
         let tunnel = link.as_ref().filter(|link| link.is_tunnel);
         let linger = tunnel.map(|link| link.connection.rtt().saturating_mul(2).saturating_add(TUNNEL_CLOSE_TIME));

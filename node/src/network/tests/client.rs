@@ -404,6 +404,21 @@ async fn bound() -> Arc<tokio::net::UdpSocket> {
     Arc::new(tokio::net::UdpSocket::bind(loopback()).await.unwrap())
 }
 
+/// Regression: each deadline cancelled the handshake, so a client with steady requests never reconnected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handshake_outlasts_the_request_that_began_it() {
+    let node = node(1, Arc::new(Echo));
+    let delay = Duration::from_millis(500);
+    let address = slow_way(node.address().address.parse().unwrap(), delay).await;
+    let client = patient_client(vec![Endpoint { address, ..endpoint(&node) }]);
+    let send_another = || {
+        let client = client.clone();
+        tokio::spawn(async move { client.call(RequestBody::Status, delay).await });
+        std::future::ready((node.network.clients() > 0).then_some(()).ok_or("no client"))
+    };
+    quipu_testkit::wait_for_async("the client has connected", send_another).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
     let answer = |request| match request {

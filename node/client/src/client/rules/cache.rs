@@ -14,7 +14,7 @@ use quipu_ledger::governance::Level;
 use quipu_ledger::members::Members;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::rule_list::{CompiledRules, RuleList};
-use tokio::sync::OnceCell;
+use tokio::sync::{MutexGuard, OnceCell};
 use tokio::time::Instant;
 
 use super::RuleRefusal;
@@ -33,7 +33,7 @@ pub(in crate::client) struct RuleCache {
     ordinary: RwLock<BTreeSet<Namespace>>,
     known: RwLock<Option<Arc<KnownRules>>>,
     /// Held while rules are being read, so that concurrent writes share the requests.
-    pub(super) loading: tokio::sync::Mutex<()>,
+    loading: tokio::sync::Mutex<()>,
 }
 
 /// What an evaluation needs, apart from the values of its keys.
@@ -93,6 +93,12 @@ impl KnownChain {
 }
 
 impl RuleCache {
+    /// Waits until no other caller reads rules, but for at most half of `timeout`. After an outage, each caller in a
+    /// steady queue would otherwise get its turn with no time left for the read.
+    pub(super) async fn wait_for_turn(&self, timeout: Duration) -> Option<MutexGuard<'_, ()>> {
+        tokio::time::timeout(timeout.checked_div(2)?, self.loading.lock()).await.ok()
+    }
+
     pub(super) fn may_read(&self, namespace: &Namespace) -> bool {
         !self.without_reads.read().contains(namespace)
     }
@@ -144,7 +150,7 @@ impl Client {
             return Ok(known);
         }
         let started = Instant::now();
-        let _loading = tokio::time::timeout(timeout, cache.loading.lock()).await;
+        let _loading = cache.wait_for_turn(timeout).await;
         match cache.current() {
             Some(known) if suffices(&known) => Ok(known),
             _ => Box::pin(self.load_rules(namespaces, timeout.saturating_sub(started.elapsed()))).await,

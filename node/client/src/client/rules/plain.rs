@@ -43,7 +43,7 @@ impl Client {
         let namespaces = BTreeSet::from_iter(plain.map(Operation::namespace).filter(may_be_private));
         for namespace in namespaces {
             let started = Instant::now();
-            let _loading = tokio::time::timeout(timeout, cache.loading.lock()).await;
+            let _loading = cache.wait_for_turn(timeout).await;
             if !cache.is_ordinary(namespace)
                 && Box::pin(self.is_private(namespace, timeout.saturating_sub(started.elapsed()))).await?
             {
