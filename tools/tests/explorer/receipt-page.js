@@ -299,6 +299,8 @@ const FIXTURE_VERDICTS = {
 };
 
 test("every receipt and proof of the released fixtures verifies, and only on its own network's page", async () => {
+  // No further receipt is needed, and the background writes would slow the browser down.
+  quipu("network down");
   const list = (root, pattern) => readdirSync(root, { recursive: true }).filter((name) => pattern.test(name));
   const seen = new Set();
   for (const archive of list(FIXTURES, /format-\d\.tar\.gz$/)) {

@@ -18,6 +18,7 @@ fn a_browser_without_a_network_confirms_only_what_was_recorded() {
     network.ok("network up --detach --witnesses 1");
     let hosting = Network::up(1);
     crate::gateway::hosted::save_receipt(&hosting, "hosted.receipt");
+    hosting.down();
     let variables = [
         ("QUIPU_CHROMIUM", chromium.as_path()),
         ("QUIPU_CLI", Path::new(quipu_testkit::cli_program())),
