@@ -5,7 +5,7 @@ import unittest
 from unittest import mock
 
 import quipu
-from quipu.assets import Asset
+from quipu.assets import Asset, submit
 from quipu.testing import Ledger
 
 PROGRAMS = os.environ.get("QUIPU_PROGRAMS")
@@ -79,7 +79,9 @@ class Checks(unittest.TestCase):
         heir.open()
         mint.set_issuer("member:heir")
         with self.assertLogs("quipu"):
-            heir.accept_issuer()
+            Asset(heir.client, "cash", "JPY").accept_issuer()
+            built = heir.operations.transfer(1, payee="client/till", id="deposit")
+            self.assertEqual(submit(heir.client, built)["id"], issued["id"])
             self.assertEqual(heir.transfer(1, payee="client/till", id="deposit")["id"], issued["id"])
 
         # A node that joined from a snapshot refuses to read the past.

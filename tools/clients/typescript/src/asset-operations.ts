@@ -147,11 +147,6 @@ export class AssetOperations {
     checkMethods("AssetOperations", this.prototype, INSTRUCTIONS);
   }
 
-  /** @internal Reads the asset again, so that the next operations are built from its present state. */
-  static async refresh(operations: AssetOperations): Promise<void> {
-    await operations.#reader.current();
-  }
-
   constructor(client: Client, directory: Directory, namespace: string, name: string) {
     [this.#client, this.#directory, this.#namespace, this.#name] = [client, directory, namespace, name];
     this.#reader = new AssetReader(client, namespace, name);
@@ -185,7 +180,8 @@ export class AssetOperations {
   async transfer(amount: Amount, { payer, payee, id, idScope }: TransferOptions): Promise<Operation[]> {
     const account = await this.#account(payer);
     const storedId = await this.#scopedId(id, account, idScope);
-    const asset = await this.#assetFor(account);
+    // The payer may have just become the issuer, and this may repeat its predecessor's issue.
+    const asset = await this.#asset("current");
     const payment = await this.#payment(amount, account, payee, asset);
     if (isSameAccount(account, issuerOf(asset))) {
       const earlier = await this.#earlierPayment(storedId, "transfer", payment, asset);
@@ -327,10 +323,7 @@ export class AssetOperations {
     }
   }
 
-  /**
-   * The state for a payment, which must be current if the payment may be an issue. `submitInstructions` neither renews
-   * the guard of an issue nor looks for a former issuer's payment.
-   */
+  /** The state for a draw, which must be current if it may be an issue: `submitInstructions` does not renew its guard. */
   async #assetFor(payer: Account): Promise<AssetState> {
     const asset = await this.#asset("cached");
     return mayHaveTakenOver(asset, payer) ? this.#asset("current") : asset;

@@ -108,14 +108,14 @@ export class AssetReader {
   }
 
   async #read(at?: string): Promise<AssetState | null> {
-    type Found = AssetRecord & { definition: string; issuer_record?: string | null };
+    type Found = Partial<AssetRecord> & { definition: string; issuer_record?: string | null };
     const found = await this.#client.find<Found>(assetPath(this.#namespace, this.#name), { at });
     if (!found) return null;
     // Only these bytes are guarded, so the decimal places and the issuer must come from them.
     return {
       definition: decode(Definition, fromHex(found.definition)),
       laterIssuer: found.issuer_record ? decode(Account, fromHex(found.issuer_record)) : null,
-      issued: found.issued,
+      issued: found.issued ?? "0",
       controls: found.controls ?? false,
       nominee: found.nominee ?? null,
     };

@@ -155,9 +155,7 @@ export class Asset {
   }
 
   /** Pays at once. */
-  async transfer(amount: Amount, options: TransferOptions & SubmitOptions): Promise<Applied> {
-    // The payer may have just become the issuer, and this may repeat its predecessor's issue.
-    await AssetOperations.refresh(this.operations);
+  transfer(amount: Amount, options: TransferOptions & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.transfer(amount, options), options);
   }
 

@@ -150,6 +150,7 @@ export interface AssetRecord {
   /** The current issuer. */
   issuer: string;
   cap: string | null;
+  /** A gateway leaves it out for a caller with an own part. */
   issued: string;
   version: Version;
   /** The account that may take over as the issuer. */

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { Asset, Client, Refused, generateKey, publicKey } from "quipu-client";
+import { Asset, Client, Refused, generateKey, publicKey, submitInstructions } from "quipu-client";
 import { Ledger } from "quipu-client/testing";
 
 const programs = process.env.QUIPU_PROGRAMS;
@@ -76,7 +76,9 @@ test("a transfer right after a take-over does not repeat an issue", live, async 
   const heir = new Asset(new Client(ledger.urls, { key }), "cash", "EUR");
   await heir.open();
   await mint.setIssuer("member:heir");
-  await heir.acceptIssuer();
+  await new Asset(heir.client, "cash", "EUR").acceptIssuer();
+  const built = await heir.operations.transfer(1n, deposit);
+  assert.equal((await submitInstructions(heir.client, built)).id, issued.id);
   assert.equal((await heir.transfer(1n, deposit)).id, issued.id);
 });
 

@@ -76,7 +76,8 @@ class AssetOperations:
     ) -> list[Operation]:
         account = self._account(payer)
         stored_id = self._scoped_id(id, id_scope, account)
-        asset = self._asset_for(account)
+        # The payer may have just become the issuer, and this may repeat its predecessor's issue.
+        asset = self._asset(is_fresh=True)
         payment = self._payment(amount, account, payee, asset)
         if account == asset.issuer and (earlier := self._earlier_payment(stored_id, "transfer", payment, asset)):
             return self._repeat_issue(earlier, stored_id, asset)
@@ -200,8 +201,7 @@ class AssetOperations:
         return self._instruct(nominee[0], id, ("take_over", fields), asset._replace(later_issuer=None))
 
     def _asset_for(self, payer: Account) -> AssetState:
-        """The state for a payment, which must be current if the payment may be an issue. `submit` neither renews the
-        guard of an issue nor looks for a former issuer's payment."""
+        """The state for a draw, which must be current if the draw may be an issue: `submit` does not renew its guard."""
         asset = self._asset()
         return self._asset(is_fresh=True) if asset.may_have_taken_over(payer) else asset
 

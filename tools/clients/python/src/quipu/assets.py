@@ -131,8 +131,6 @@ class Asset:
     ) -> Applied:
         """Pays at once. The payer's owner can use `id`, such as an invoice's number, once in the namespace. With
         `id_scope="account"`, each of its accounts can, and the ledger stores `LABEL:ID`."""
-        # The payer may have just become the issuer, and this may repeat its predecessor's issue.
-        self.operations._reader.current()
         operations = self.operations.transfer(amount, payee=payee, id=id, payer=payer, id_scope=id_scope)
         return submit(self.client, operations, **options)
 
