@@ -78,6 +78,12 @@ pub(crate) fn last_name(connection: &Member) -> Option<String> {
     members.get(&connection.ledgers.first().signer().public()).map(|member| member.name.clone())
 }
 
+/// The members in force, if the nodes have given them so recently that a write may rely on them.
+pub(crate) fn recent_members(connection: &Member) -> Option<Arc<Members>> {
+    let (read_at, members) = connection.member_list.last.lock().clone()?;
+    (read_at.elapsed() < MAX_WRITE_AGE).then_some(members)
+}
+
 /// Whether `sender` is the key in force of the member `name`.
 pub(crate) async fn is_sender(
     connection: &Member,
@@ -85,8 +91,7 @@ pub(crate) async fn is_sender(
     sender: &PublicKey,
     received_at: Instant,
 ) -> Result<bool, Problem> {
-    let recent = connection.member_list.last.lock().clone().filter(|(read_at, _)| read_at.elapsed() < MAX_WRITE_AGE);
-    if let Some((_, members)) = recent
+    if let Some(members) = recent_members(connection)
         && members.get(sender).is_some_and(|member| member.name == name)
     {
         warn_unless_hosted(connection, &members, name, sender);

@@ -86,10 +86,7 @@ impl NodeRing {
         required: usize,
         compare: impl Fn(Segment) -> Result<(), ArchivingError>,
     ) -> Result<(), ArchivingError> {
-        let members = self.members.in_force();
-        let possible_peers = members.iter().filter(|member| !members.is_hosted(&member.key));
-        let with_members = BTreeSet::from_iter(possible_peers.map(|member| &member.organisation));
-        let required_organisations = with_members.len().min(required);
+        let required_organisations = organisations_with_peers(&self.members.in_force()).min(required);
         let mut copies = 0_usize;
         let mut organisations = BTreeSet::new();
         let unavailable = |error| ArchiveError::Unavailable { place: self.client.to_string(), error };
@@ -121,5 +118,28 @@ impl NodeRing {
             found: (copies, organisations.len()),
             required: (required, required_organisations),
         })
+    }
+}
+
+/// The number of organisations that can run a peer, which a hosted member cannot.
+fn organisations_with_peers(members: &Members) -> usize {
+    let possible_peers = members.iter().filter(|member| !members.is_hosted(&member.key));
+    BTreeSet::from_iter(possible_peers.map(|member| &member.organisation)).len()
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_ledger::membership::Member;
+
+    use super::*;
+
+    #[test]
+    fn an_organisation_with_only_hosted_members_need_not_hold_a_copy() {
+        let mut membership = quipu_fixtures::fixture::membership(1);
+        let count =
+            |membership: &Membership| organisations_with_peers(&Members::unedited(Arc::new(membership.clone())));
+        assert_eq!(count(&membership), 3);
+        membership.members[0].roles.push(Member::HOSTED_ROLE.to_owned());
+        assert_eq!(count(&membership), 2);
     }
 }

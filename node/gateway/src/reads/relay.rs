@@ -113,6 +113,10 @@ impl Relayed {
             line.set_target("id", id.to_string());
             operations.iter().for_each(|operation| line.add_key(operation.namespace().as_str(), operation.key()));
         });
+        // Nodes give the members only to a key that they accept, so a recent list shows that the caller's is not revoked.
+        if hosted::recent_members(&self.connection).is_none() {
+            self.require_member().await?;
+        }
         self.require_scope(operations).await?;
         if !self.is_sender(&body.sender).await? {
             // A rotation must not turn an applied write into a refusal.
@@ -203,16 +207,8 @@ impl Relayed {
             request.get("sender").and_then(Value::as_str).and_then(|key| key.parse().ok()).ok_or_else(invalid)?;
         self.require_scope(&operations_in(&request, "operations").ok_or_else(invalid)?).await?;
         let gateway = self.reader.gateway.clone();
-        let connection = Arc::clone(&self.connection);
         // A trial reads the state, so it is refused as soon as a read would be.
-        lockout::require_member(
-            gateway.clone(),
-            self.caller.clone(),
-            connection,
-            Consistency::Linearizable,
-            self.received_at,
-        )
-        .await?;
+        self.require_member().await?;
         if !self.is_sender(&sender).await? {
             return Err(self.wrong_sender());
         }
@@ -235,6 +231,13 @@ impl Relayed {
             answer.body = view.to_string().into_bytes();
         }
         answer.into_response(self.reader.memory)
+    }
+
+    async fn require_member(&self) -> Result<(), Problem> {
+        let gateway = self.reader.gateway.clone();
+        let connection = Arc::clone(&self.connection);
+        let consistency = Consistency::Linearizable;
+        Box::pin(lockout::require_member(gateway, self.caller.clone(), connection, consistency, self.received_at)).await
     }
 
     async fn require_scope(&self, operations: &[Operation]) -> Result<(), Problem> {

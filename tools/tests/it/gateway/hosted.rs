@@ -234,6 +234,17 @@ fn a_write_has_one_outcome_across_a_restart_and_a_rotation_and_a_revocation_lock
 }
 
 #[test]
+fn revoking_the_key_that_connects_ends_relayed_writes() {
+    let market = Market::start(Network::up(1));
+    let write = || market.send(&market.sign("farm-a.key", &[put("catalogue", "apples", "2")]));
+    market.gateway.get("/v1/state/catalogue/apples").expect(200);
+    write().expect(200);
+    market.network.ok("member revoke host");
+    quipu_testkit::wait_until("writes are refused", || write().status != 200);
+    write().refused(403, "unknown_member");
+}
+
+#[test]
 fn bytes_per_day_limit_relayed_and_signed_writes() {
     let mut market = Market::start(Network::up(1));
     let bytes = market.sign("farm-a.key", &[put("catalogue", "pears", &"1".repeat(500))]);
