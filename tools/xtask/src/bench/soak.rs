@@ -28,6 +28,9 @@ const NEW_KEYS: &str = "--keys random --rate 50";
 const PAUSE: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 const GATEWAY_PUTS: u32 = 5;
+const PRUNINGS: &str = "node prunings";
+/// A node keeps the blocks of the last 20 minutes at most, for protection against replays.
+const PRUNED_WITHIN_SECONDS: u32 = 1800;
 
 #[derive(clap::Args)]
 pub(crate) struct SoakOptions {
@@ -68,6 +71,11 @@ pub(super) fn run(root: &Path, options: &SoakOptions) -> anyhow::Result<()> {
             samples.push(sample);
         }
         println!("\n{}", summary(&samples));
+        let has_pruned = samples.last().and_then(|sample| sample.get(PRUNINGS)).is_some_and(|count| *count > 0.0);
+        ensure!(
+            has_pruned || options.samples.saturating_mul(options.seconds) < PRUNED_WITHIN_SECONDS,
+            "no node has pruned"
+        );
         Ok(())
     })
 }
@@ -139,8 +147,13 @@ fn sample(testbed: &Testbed<'_>, report: &Value, services: [(&str, u32); 2]) -> 
         record(format!("{name} open files"), process.fd_count()? as f64);
     }
     for node in std::fs::read_dir(&testbed.network.dir)? {
-        let files = std::fs::read_dir(node?.path().join("data"));
-        record("node stored files".to_owned(), files.map_or(0, Iterator::count) as f64);
+        let node = node?.path();
+        let files = std::fs::read_dir(node.join("data")).into_iter().flatten().flatten();
+        let sizes = Vec::from_iter(files.filter_map(|file| Some(file.metadata().ok()?.len())));
+        record("node stored files".to_owned(), sizes.len() as f64);
+        record("node stored MiB".to_owned(), (sizes.iter().sum::<u64>() >> 20) as f64);
+        let log = std::fs::read_to_string(node.join("node.log")).unwrap_or_default();
+        record(PRUNINGS.to_owned(), log.matches("pruned the transactions").count() as f64);
     }
     Ok(sample)
 }

@@ -30,18 +30,15 @@ use rocksdb::WriteBatch;
 
 use super::blob_gc::{BlobGc, Churn};
 use super::merge_guard::{self, MergeGuard};
-use super::options::{StoreOptions, is_log};
+use super::options::{APPEND_ONLY, StoreOptions, is_log};
 use super::scan::ScanSource;
-use super::space::Floor;
+use super::space::{self, Floor};
 use super::{Database, MAX_ITERATED_TABLES, open_files};
 use crate::chain::change::KeyChange;
 use crate::storage::store::Store;
 use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
 
-/// Families whose keys only grow. RocksDB empties level 0 of the last two itself, but never merges their tables.
-const APPEND_ONLY: [Family; 5] =
-    [Family::Headers, Family::Bodies, Family::Journal, Family::Certificates, Family::Results];
 /// How often the number of level-0 tables is checked. The Rust binding has no callback for flushes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the free space is compared with what merges need.
@@ -259,7 +256,9 @@ impl CompactionWorker {
         self.remaining = None;
         let drained = self.run_pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
         let remaining = self.level0_counts();
-        drained.and(self.run_pass(|layout, _| layout.coalesce()))?;
+        // RocksDB's own merges may take the rest of the room at the same time.
+        let room = space::room(self.database.free_space()?, self.shared.floor.lock().bytes) / 4;
+        drained.and(self.run_pass(|layout, _| layout.coalesce(room)))?;
         self.remaining = Some(remaining);
         Ok(())
     }

@@ -32,6 +32,11 @@ const FULL_MERGE_PERIOD_SECONDS: u64 = 30 * 24 * 3600;
 /// The families with universal compaction. It writes less than levelled compaction, but one merge can copy all tables of
 /// a family. See [`merge_guard`](super::merge_guard).
 pub(super) const UNIVERSAL: [Family; 4] = [Family::Recent, Family::State, Family::Transactions, Family::History];
+/// Families whose keys only grow. RocksDB empties level 0 of the last two itself, but never merges their tables.
+pub(super) const APPEND_ONLY: [Family; 5] =
+    [Family::Headers, Family::Bodies, Family::Journal, Family::Certificates, Family::Results];
+/// The size at which a merge in those families starts another table. They are most of a store's files.
+pub(super) const APPEND_ONLY_TABLE_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,7 +146,8 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     settings.set_arena_block_size((options.write_buffers / 128).clamp(4 * KIB, MIB));
     settings.set_level_compaction_dynamic_level_bytes(true);
     settings.set_max_bytes_for_level_base(u64::try_from(options.write_buffers).unwrap_or(u64::MAX));
-    settings.set_target_file_size_base(32 * 1024 * 1024);
+    let table_bytes = if APPEND_ONLY.contains(&family) { APPEND_ONLY_TABLE_BYTES } else { 32 * 1024 * 1024 };
+    settings.set_target_file_size_base(table_bytes);
     settings.set_compression_type(DBCompressionType::Lz4);
     match family {
         Family::State => {

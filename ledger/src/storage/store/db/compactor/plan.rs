@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 
 use rocksdb::LiveFile;
 
+use crate::storage::store::db::options::APPEND_ONLY_TABLE_BYTES;
+
 const MIB: u64 = 1024 * 1024;
 /// A table whose weight (its size in bytes, plus its share of the blob files) is below this is merged with its small
 /// neighbours.
-const SMALL_TABLE_WEIGHT: u64 = 4 * MIB;
+const SMALL_TABLE_WEIGHT: u64 = 16 * MIB;
 /// The minimum number of small tables merged at once.
 const MIN_RUN: usize = 8;
 /// The maximum number of tables in one step.
 const MAX_RUN: usize = 1024;
 /// The maximum total weight of small tables merged at once.
-const MAX_RUN_WEIGHT: u64 = 32 * MIB;
+const MAX_RUN_WEIGHT: u64 = APPEND_ONLY_TABLE_BYTES;
 /// Level-0 tables that overlap more than this weight in lower levels wait until there are [`MANY_OVERLAPPING`] of them.
 /// While old blocks are backfilled, every new table overlaps almost the whole family.
 const CHEAP_MERGE_WEIGHT: u64 = 256 * MIB;
@@ -107,8 +109,8 @@ impl<'a> TableLayout<'a> {
         })
     }
 
-    /// The next step that merges small tables below level 0.
-    pub(super) fn coalesce(&self) -> Option<CompactionStep> {
+    /// The next step that merges small tables below level 0, and writes at most `room` bytes.
+    pub(super) fn coalesce(&self, room: u64) -> Option<CompactionStep> {
         let is_small =
             |group: &TableGroup| group.level0 == 0 && group.weight < SMALL_TABLE_WEIGHT && !self.is_damaged(group);
         self.runs(is_small).find_map(|run| {
@@ -121,7 +123,7 @@ impl<'a> TableLayout<'a> {
             let mut total = 0_u64;
             let fitting = similar.take(MAX_RUN).take_while(|group| {
                 total = total.saturating_add(group.weight);
-                total <= MAX_RUN_WEIGHT
+                total <= MAX_RUN_WEIGHT.min(room)
             });
             let groups: Vec<TableGroup> = fitting.cloned().collect();
             let action = CompactionAction::Coalesce;
@@ -186,13 +188,23 @@ mod tests {
         let coalesce = |first_size, count, blob_bytes| {
             let later = (1..=count).map(|key| table(6, key, key, 100));
             let tables = later.chain([table(6, 0, 0, first_size)]).collect();
-            let step = TableLayout::new(tables, blob_bytes, &BTreeSet::new()).coalesce();
+            let step = TableLayout::new(tables, blob_bytes, &BTreeSet::new()).coalesce(u64::MAX);
             step.map(|step| step.groups.len())
         };
         assert_eq!(coalesce(100, 6, 0), None);
         assert_eq!(coalesce(100, 7, 0), Some(8));
         assert_eq!(coalesce(1000, 8, 0), Some(8), "the large one is left alone");
         assert_eq!(coalesce(1000, 30, 0), Some(31));
-        assert_eq!(coalesce(100, 7, 64 * MIB), None, "their blobs are large");
+        assert_eq!(coalesce(100, 7, 256 * MIB), None, "their blobs are large");
+    }
+
+    /// Regression: a pruning node flushes a few MiB at a time, and kept a file for each flush.
+    #[test]
+    fn tables_of_a_few_mib_are_merged_if_there_is_room() {
+        let coalesce = |room| {
+            let tables = (0..8).map(|key| table(6, key, key, 10 << 20)).collect();
+            TableLayout::new(tables, 0, &BTreeSet::new()).coalesce(room).map(|step| step.groups.len())
+        };
+        assert_eq!([80 * MIB, 79 * MIB].map(coalesce), [Some(8), None]);
     }
 }
