@@ -22,7 +22,7 @@ use clap::{Args, Parser, Subcommand};
 use quipu_crypto::key_file::{self, KeyFileError, redact};
 use quipu_node::VERSION;
 use quipu_node::config::{
-    CONFIG_FILE, ConfigFile, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
+    CONFIG_FILE, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
 };
 use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
@@ -233,7 +233,7 @@ impl Cli {
                 {
                     archive.connect(&dir).context("the [archive] section is not usable")?;
                 }
-                print_warnings(&prepared.config);
+                print_warnings(&prepared);
                 let node = prepared.founder().map_or_else(
                     || "a node that was added after the genesis".to_owned(),
                     |node| format!("node '{}' (slot {})", node.name, node.slot),
@@ -343,7 +343,7 @@ fn run(dir: &Path, passphrase: &PassphraseArgs, log: Option<&str>) -> anyhow::Re
     let mut prepared = start::prepare(dir, passphrase.as_deref())?;
     let runtime = prepared.start_runtime().context("cannot start the async runtime")?;
     let logs = LogFilter::begin_queued(&prepared.config, log)?;
-    print_warnings(&prepared.config);
+    print_warnings(&prepared);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
     raise_open_file_limit();
@@ -384,8 +384,8 @@ fn restore_process_name() {
 }
 
 /// Bypasses the log filter, because a mistyped filter would hide the warning about itself.
-fn print_warnings(config: &ConfigFile) {
-    for warning in config.warnings() {
+fn print_warnings(node: &start::PreparedNode) {
+    for warning in node.warnings() {
         logging::print_line(&format!("quipu-node: warning: {CONFIG_FILE}: {warning}"));
     }
 }
@@ -407,12 +407,21 @@ fn format_error_chain(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
+    if text.contains("Too many open files") {
+        text.push_str("; raise the limit with `ulimit -n`, or with LimitNOFILE in the systemd unit");
+    }
     text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn too_many_open_files_come_with_the_way_to_raise_the_limit() {
+        let error = anyhow::Error::from(io::Error::from(rustix::io::Errno::MFILE)).context("cannot open the store");
+        assert!(format_error_chain(&error).contains("ulimit -n"));
+    }
 
     #[test]
     fn a_cause_that_an_error_tells_itself_is_not_told_again() {

@@ -126,9 +126,10 @@ pub enum LogFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemoryConfig {
-    /// Size of the block cache, in MiB.
+    /// Size of the block cache, in MiB: 8 to 1048576.
     pub cache_mib: usize,
-    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB.
+    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB: 8 to
+    /// 1048576.
     pub write_buffers_mib: usize,
 }
 
@@ -160,7 +161,7 @@ impl Default for DiskConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExecutionConfig {
-    /// Number of threads that execute a block in parallel. 1 executes sequentially, without worker threads; 0 uses one
+    /// Number of threads that execute a block in parallel, up to 256. 1 executes sequentially, without worker threads; 0 uses one
     /// thread for every two `cores`.
     pub threads: usize,
 }

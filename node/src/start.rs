@@ -214,6 +214,12 @@ impl PreparedNode {
         crate::threads::pools::plan_and_start_runtime(self.extra.cores)
     }
 
+    /// Messages about settings that are valid, but probably mistyped or unsuitable for this machine.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        [self.config.warnings(), self.extra.warnings(&self.dir.join(config::CONFIG_FILE))].concat()
+    }
+
     /// The public keys of this node's key files.
     fn own_keys(&self) -> Vec<PublicKey> {
         self.next_key.iter().chain([&self.key]).map(SecretKey::public).collect()

@@ -39,8 +39,9 @@ pub(super) struct BackupDir {
 pub(super) enum CreateBackupError {
     /// The destination does not have enough free space.
     #[error(
-        "{} has {} bytes free, but the backup needs {} and {floor} must stay free: remove old backups, or \
-         set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
+        "{} has {} MiB free, but the backup needs {} MiB, and {} MiB must stay free (disk.min_free_mib): remove old \
+         backups, or set backup.dir in node.toml to another disk",
+        dir.display(), room.free >> 20, room.needed.div_ceil(1 << 20), floor >> 20
     )]
     NoSpace { dir: PathBuf, room: DiskSpace, floor: u64 },
     #[error("{}: {source}", path.display())]

@@ -2,6 +2,7 @@
 //!
 //! Outside code can build a `ConfigFile`, so it cannot gain fields. New top-level entries go into [`ExtraSections`].
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use quipu_consensus::engine::EngineKind;
@@ -16,6 +17,7 @@ use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
 const SECTIONS: &[&str] = &["engine", "cores", "deny", "timing", "tcp", "proxy", "index", "archive", "access_log"];
+const READABLE_BY_OTHERS: u32 = 0o004;
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,25 @@ impl ExtraSections {
         self.timing.check()?;
         self.proxy.check()?;
         self.archive.iter().try_for_each(|archive| archive.check(dir))
+    }
+
+    /// Messages about valid settings that do not suit the machine, or the mode of the file `path` that has them.
+    pub(crate) fn warnings(&self, path: &Path) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Ok(available) = std::thread::available_parallelism()
+            && usize::from(self.cores) > available.get()
+        {
+            warnings.push(format!(
+                "cores is {}, but this process can use only {available}; the surplus threads cost CPU time and memory, \
+                 so set it to 0",
+                self.cores
+            ));
+        }
+        if self.tcp.has_credentials() && path.metadata().is_ok_and(|file| file.mode() & READABLE_BY_OTHERS != 0) {
+            let path = path.display();
+            warnings.push(format!("other users can read the password in tcp.proxy; run `chmod 640 {path}`"));
+        }
+        warnings
     }
 }
 
@@ -122,6 +143,20 @@ mod tests {
             let error = engine(wrong).unwrap_err().to_string();
             assert!(error.contains("line ") && error.contains(advice), "{error}");
         }
+    }
+
+    #[test]
+    fn surplus_cores_and_a_password_that_others_can_read_draw_warnings() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let warnings = |rest: &str, mode| {
+            file.as_file().set_permissions(std::fs::Permissions::from_mode(mode)).unwrap();
+            parse(&format!("{LISTEN}{rest}\n")).unwrap().1.warnings(file.path()).join("\n")
+        };
+        assert!(warnings("cores = 1024", 0o644).starts_with("cores is 1024, but"));
+        assert!(warnings("tcp.proxy = 'http://u:p@proxy:1'", 0o644).contains("chmod 640"));
+        assert_eq!(warnings("tcp.proxy = 'http://u:p@proxy:1'", 0o640), "");
+        assert_eq!(warnings("cores = 1\ntcp.proxy = 'http://proxy:1'", 0o644), "");
     }
 
     #[test]

@@ -53,6 +53,11 @@ impl TcpConfig {
         Self { listen: self.listen, ..other.clone() }
     }
 
+    /// Whether the proxy's URL has a user and a password.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.proxy.as_ref().is_some_and(|url| url.0.contains('@'))
+    }
+
     fn parse_routes(&self) -> Result<TcpRoutes, InvalidSetting> {
         let routes = TcpRoutes::parse(&self.routes).map_err(|error| InvalidSetting::Tcp { field: "routes", error })?;
         match &self.proxy {

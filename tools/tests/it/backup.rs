@@ -159,4 +159,6 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
         assert_eq!(network.restore(name, "spare").expect(3).error().0, "wrong_backup");
         assert!(names(network.dir()).iter().all(|name| !name.contains("spare")), "{name}");
     }
+    assert_eq!(network.verify_backup("mistyped").expect(1).error().0, "no_such_file");
+    assert_eq!(network.restore("mistyped", "spare").expect(1).error().0, "no_such_file");
 }

@@ -26,6 +26,8 @@ pub(super) const SAMPLE_TRANSACTIONS: u64 = 512;
 const SIGNATURES_PER_ROUND: usize = 8 * BATCH_SIZE;
 /// The payload of a synced write.
 pub(super) const WRITE_PAYLOAD: [u8; 256] = [0x51; 256];
+/// Without a limit, the measurement would fill a small file system in memory, where a sync costs nothing.
+const MAX_SYNCED_WRITES: u64 = 10_000;
 /// How long each limit is measured.
 pub(super) const CALIBRATION_TIME: Duration = Duration::from_millis(700);
 
@@ -74,7 +76,7 @@ fn measure_fsync_rate(dir: &Path) -> Result<f64, CliError> {
     let mut file: File = tempfile::tempfile_in(dir).map_err(failed)?;
     let started = Instant::now();
     let mut written = 0_u64;
-    while started.elapsed() < CALIBRATION_TIME {
+    while started.elapsed() < CALIBRATION_TIME && written < MAX_SYNCED_WRITES {
         file.write_all(&WRITE_PAYLOAD).and_then(|()| file.sync_data()).map_err(failed)?;
         written = written.saturating_add(1);
     }

@@ -48,8 +48,16 @@ impl BackupCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Create(args) => args.run(global, output),
-            Self::Verify(args) => args.check.run(&args.backup, verification::audit_backup, output),
+            Self::Verify(args) => {
+                require_folder(&args.backup)?;
+                args.check.run(&args.backup, verification::audit_backup, output)
+            }
             Self::Restore(args) => args.run(output),
         }
     }
+}
+
+/// Fails if nothing is at `path`. A mistyped path must not get the exit code of a damaged backup.
+fn require_folder(path: &std::path::Path) -> Result<(), CliError> {
+    path.metadata().map(drop).map_err(|error| CliError::file(path, "read", &error))
 }

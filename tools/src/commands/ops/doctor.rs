@@ -158,6 +158,9 @@ impl Doctor {
                 Diagnosis::failed("configuration", error.to_string(), "fix this first, then run `quipu doctor` again")
             }
         }];
+        for warning in prepared.iter().flat_map(start::PreparedNode::warnings) {
+            diagnoses.push(Diagnosis::warning("settings", warning, "correct this in node.toml, or change its mode"));
+        }
         let running = is_running(&self.dir);
         diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));
         diagnoses.extend(host::run_checks(prepared.as_ref().ok(), &self.dir.join(start::LOCK_FILE)));

@@ -12,6 +12,9 @@ use crate::storage::store::planned_cores;
 /// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
 const MIN_PARALLEL_KEYS: usize = 256;
 
+/// A node's configuration allows no more either.
+const MAX_DEFAULT_THREADS: usize = 256;
+
 /// The threads that execute a block's transactions in parallel.
 #[derive(Debug)]
 pub struct ExecutionPool(Option<ThreadPool>);
@@ -26,7 +29,7 @@ impl ExecutionPool {
     /// If the threads cannot be spawned.
     pub fn new(threads: usize) -> Result<Self, StoreError> {
         let threads = match threads {
-            0 => planned_cores().div_ceil(2),
+            0 => planned_cores().div_ceil(2).min(MAX_DEFAULT_THREADS),
             given => given,
         };
         if threads == 1 {

@@ -51,6 +51,7 @@ impl Restore {
             CliError::usage(format!("--address {}: the port is missing", self.address))
                 .hint("give HOST:PORT, for example node1.example.org:7400")
         })?;
+        super::require_folder(&self.backup)?;
         let name = match &self.name {
             Some(name) => name.clone(),
             None => BackupManifest::read(&self.backup).map_err(RestoreError::from).map_err(restore_error)?.node,
