@@ -161,8 +161,8 @@ impl Default for DiskConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExecutionConfig {
-    /// Number of threads that execute a block in parallel, up to 256. 1 executes sequentially, without worker threads; 0 uses one
-    /// thread for every two `cores`.
+    /// Number of threads that execute a block in parallel, up to 256. 1 executes sequentially, without worker
+    /// threads; 0 uses one thread for every two `cores`.
     pub threads: usize,
 }
 

@@ -57,9 +57,20 @@ pub(crate) async fn require_member(
     consistency: Consistency,
     received_at: Instant,
 ) -> Result<(), Problem> {
-    let standing = standing(&member, consistency, received_at).await;
-    let usable = Box::pin(usable_member(&gateway, &caller, member, standing)).await.ok_or(Rejection::UnknownMember)?;
+    let usable = require_key(&gateway, &caller, member, consistency, received_at).await?;
     Box::pin(require_hosted(&usable, &caller, received_at)).await
+}
+
+/// Like [`require_member`], but ignores a hosted member's own key. Returns the member whose key the nodes accept.
+pub(crate) async fn require_key(
+    gateway: &Gateway,
+    caller: &Caller,
+    member: Arc<Member>,
+    consistency: Consistency,
+    received_at: Instant,
+) -> Result<Arc<Member>, Problem> {
+    let standing = standing(&member, consistency, received_at).await;
+    Box::pin(usable_member(gateway, caller, member, standing)).await.ok_or_else(|| Rejection::UnknownMember.into())
 }
 
 /// Fails if the caller is a hosted member that is no longer in force.

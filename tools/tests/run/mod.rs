@@ -10,6 +10,7 @@
 
 pub(crate) mod agent;
 mod background;
+pub(crate) mod bursts;
 pub(crate) mod daemon;
 pub(crate) mod folder;
 pub(crate) mod founding;

@@ -22,8 +22,8 @@ impl<T: Clone> SharedAttempt<T> {
         let shared = {
             let mut current = self.0.lock();
             let running = current.as_ref().and_then(WeakShared::upgrade);
-            // A caller that retries must not get the failure that it has just seen.
-            let running = running.filter(|running| !matches!(running.peek(), Some(Err(_))));
+            // An attempt that has ended stays until its last caller is polled, and its result may be outdated.
+            let running = running.filter(|running| running.peek().is_none());
             let shared = running.unwrap_or_else(|| attempt.shared());
             *current = shared.downgrade();
             shared

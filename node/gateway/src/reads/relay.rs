@@ -113,10 +113,7 @@ impl Relayed {
             line.set_target("id", id.to_string());
             operations.iter().for_each(|operation| line.add_key(operation.namespace().as_str(), operation.key()));
         });
-        // Nodes give the members only to a key that they accept, so a recent list shows that the caller's is not revoked.
-        if hosted::recent_members(&self.connection).is_none() {
-            self.require_member().await?;
-        }
+        self.require_connecting_key().await?;
         self.require_scope(operations).await?;
         if !self.is_sender(&body.sender).await? {
             // A rotation must not turn an applied write into a refusal.
@@ -207,8 +204,16 @@ impl Relayed {
             request.get("sender").and_then(Value::as_str).and_then(|key| key.parse().ok()).ok_or_else(invalid)?;
         self.require_scope(&operations_in(&request, "operations").ok_or_else(invalid)?).await?;
         let gateway = self.reader.gateway.clone();
+        let connection = Arc::clone(&self.connection);
         // A trial reads the state, so it is refused as soon as a read would be.
-        self.require_member().await?;
+        lockout::require_member(
+            gateway.clone(),
+            self.caller.clone(),
+            connection,
+            Consistency::Linearizable,
+            self.received_at,
+        )
+        .await?;
         if !self.is_sender(&sender).await? {
             return Err(self.wrong_sender());
         }
@@ -233,11 +238,17 @@ impl Relayed {
         answer.into_response(self.reader.memory)
     }
 
-    async fn require_member(&self) -> Result<(), Problem> {
-        let gateway = self.reader.gateway.clone();
+    /// Fails if the caller's `key` is revoked. The hosted member may be, because it still gets its earlier outcomes.
+    async fn require_connecting_key(&self) -> Result<(), Problem> {
+        let key = self.connection.ledgers.first().signer().public();
+        if hosted::recent_members(&self.connection).is_some_and(|members| members.get(&key).is_some()) {
+            return Ok(());
+        }
+        // A local check needs no leader.
         let connection = Arc::clone(&self.connection);
-        let consistency = Consistency::Linearizable;
-        Box::pin(lockout::require_member(gateway, self.caller.clone(), connection, consistency, self.received_at)).await
+        let checked =
+            lockout::require_key(&self.reader.gateway, &self.caller, connection, Consistency::Local, self.received_at);
+        Box::pin(checked).await.map(drop)
     }
 
     async fn require_scope(&self, operations: &[Operation]) -> Result<(), Problem> {

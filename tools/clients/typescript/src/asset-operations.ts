@@ -323,7 +323,7 @@ export class AssetOperations {
     }
   }
 
-  /** The state for a draw, which must be current if it may be an issue: `submitInstructions` does not renew its guard. */
+  /** The state for a draw. It must be current for an issue, whose guard `submitInstructions` does not renew. */
   async #assetFor(payer: Account): Promise<AssetState> {
     const asset = await this.#asset("cached");
     return mayHaveTakenOver(asset, payer) ? this.#asset("current") : asset;

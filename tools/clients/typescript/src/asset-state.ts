@@ -30,6 +30,7 @@ export class AssetReader {
   #state: AssetState | null = null;
   #readAt = 0;
   #stateFrom = 0;
+  #nextRead: Promise<AssetState | null> | undefined;
 
   constructor(client: Client, namespace: string, name: string) {
     this.#client = client;
@@ -37,10 +38,15 @@ export class AssetReader {
     this.#name = name;
   }
 
-  /** Null if the asset is not defined. */
-  async current(): Promise<AssetState | null> {
+  /** Null if the asset is not defined. Calls that are made together, as for a batch of payments, share one read. */
+  current(): Promise<AssetState | null> {
+    this.#readAt = performance.now(); // set first, so that concurrent calls of `cached` do not all read
+    return (this.#nextRead ??= Promise.resolve().then(() => this.#readNow()));
+  }
+
+  async #readNow(): Promise<AssetState | null> {
+    this.#nextRead = undefined;
     const began = performance.now();
-    this.#readAt = began; // set first, so that concurrent calls of `cached` do not all read
     const state = await this.#read();
     // A slow read must not replace the result of a later one.
     if (began >= this.#stateFrom) {

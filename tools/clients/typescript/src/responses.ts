@@ -150,7 +150,7 @@ export interface AssetRecord {
   /** The current issuer. */
   issuer: string;
   cap: string | null;
-  /** A gateway leaves it out for a caller with an own part. */
+  /** Despite its type, it is absent behind a gateway that limits the caller to its own part. */
   issued: string;
   version: Version;
   /** The account that may take over as the issuer. */

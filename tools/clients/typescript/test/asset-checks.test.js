@@ -48,6 +48,9 @@ test("an id does not pay again after the name of its payer has passed on", live,
     reads.push(mock.calls.filter((call) => call.arguments[0].includes("/instructions/")).length);
   }
   assert.deepEqual(reads, [0, 0, 1]);
+  mock.resetCalls();
+  await Promise.all(["a", "b", "c"].map((id) => member.operations.transfer(1n, { payee: "client", id })));
+  assert.equal(mock.calls.filter((call) => call.arguments[0].includes("/assets/")).length, 1);
 
   await ledger.run("member", "revoke", "development");
   const organisation = new Asset(ledger.client(), "cash", "EUR");

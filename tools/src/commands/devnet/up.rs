@@ -406,9 +406,10 @@ pub(super) fn poll(
             }
             if started.elapsed() > timeout {
                 let text = format!("the network in {} is not ready after {timeout:?}", devnet.dir.display());
-                return Err(CliError::new(ExitKind::Unavailable, "not_ready", text)
-                    .hint("a quorum of the nodes must be running and have free disk space; see `quipu doctor` and each node's \
-                           node.log, or increase --timeout"));
+                return Err(CliError::new(ExitKind::Unavailable, "not_ready", text).hint(
+                    "a quorum of the nodes must be running and have free disk space; see `quipu doctor` and \
+                           each node's node.log, or increase --timeout",
+                ));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -49,7 +49,7 @@ impl BackupCommand {
         match self {
             Self::Create(args) => args.run(global, output),
             Self::Verify(args) => {
-                require_folder(&args.backup)?;
+                require_exists(&args.backup)?;
                 args.check.run(&args.backup, verification::audit_backup, output)
             }
             Self::Restore(args) => args.run(output),
@@ -58,6 +58,6 @@ impl BackupCommand {
 }
 
 /// Fails if nothing is at `path`. A mistyped path must not get the exit code of a damaged backup.
-fn require_folder(path: &std::path::Path) -> Result<(), CliError> {
+fn require_exists(path: &std::path::Path) -> Result<(), CliError> {
     path.metadata().map(drop).map_err(|error| CliError::file(path, "read", &error))
 }

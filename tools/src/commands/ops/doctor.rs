@@ -159,7 +159,7 @@ impl Doctor {
             }
         }];
         for warning in prepared.iter().flat_map(start::PreparedNode::warnings) {
-            diagnoses.push(Diagnosis::warning("settings", warning, "correct this in node.toml, or change its mode"));
+            diagnoses.push(Diagnosis::warning("settings", warning, "see docs/configuration.md"));
         }
         let running = is_running(&self.dir);
         diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quipu_testkit::wait_for;
 
 use super::released_cli;
+use crate::run::bursts::Bursts;
 use crate::run::network::Network;
 use crate::run::{number, said, text};
 
@@ -41,6 +42,7 @@ impl Load {
     /// Writes continuously while `scenario` runs, and returns all writes. Panics if any write fails.
     pub(super) fn during(network: &Network, scenario: impl FnOnce(&Self)) -> Vec<Write> {
         let load = &Self::default();
+        let bursts = Bursts::start(&network.path("genesis.toml"), &network.path("client.key"));
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(load);
             for writer in 0..WRITERS.len() {
@@ -48,6 +50,7 @@ impl Load {
             }
             scenario(load);
         });
+        bursts.finish();
         load.assert_no_failures();
         load.acknowledged.lock().unwrap().concat()
     }

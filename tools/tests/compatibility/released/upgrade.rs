@@ -105,6 +105,10 @@ fn assert_chain(network: &Network, mut writes: Vec<Write>) {
     for block in blocks.as_array().unwrap() {
         for transaction in block["transactions"].as_array().unwrap() {
             assert_eq!(transaction["status"], "applied", "{transaction}");
+            // The bursts write nothing.
+            if text(&transaction["operations"][0]["key"]).starts_with("burst/") {
+                continue;
+            }
             stored.push(Write {
                 key: text(&transaction["operations"][0]["key"]),
                 id: text(&transaction["id"]),

@@ -17,6 +17,7 @@ use super::consortium::{ANCHOR, APPROVE, Consortium};
 use crate::gateway::Gateway;
 use crate::gateway::once::{Caller, puts};
 use crate::load::{connect, put};
+use crate::run::bursts::Bursts;
 use crate::run::{Rows as _, number, text};
 
 /// The pause between the writes of one writer, which leaves most of the machine to the operations.
@@ -42,6 +43,7 @@ impl Progress {
 pub(super) struct Load {
     progress: Arc<Progress>,
     writers: Vec<JoinHandle<()>>,
+    bursts: Option<Bursts>,
     gateways: [Gateway; 2],
     watch: Process,
     mirror: Process,
@@ -75,12 +77,13 @@ impl Load {
         let progress = Arc::<Progress>::default();
         let callers = gateways.each_ref().map(Caller::of);
         let files = [network.path("genesis.toml"), network.path("city.key")];
+        let bursts = Some(Bursts::start(&files[0], &files[1]));
         let [of_client, of_gateways] = [(); 2].map(|()| Arc::clone(&progress));
         let writers = vec![
             thread::spawn(move || write_through_client(&files, &of_client)),
             thread::spawn(move || write_through_gateways(&callers, &of_gateways)),
         ];
-        Self { progress, writers, gateways, watch: Process::adopt(watch.spawn().unwrap()), mirror }
+        Self { progress, writers, bursts, gateways, watch: Process::adopt(watch.spawn().unwrap()), mirror }
     }
 
     pub(super) fn kill_gateway(&mut self, index: usize) {
@@ -107,6 +110,7 @@ impl Load {
     pub(super) fn finish(&mut self, network: &Consortium) -> usize {
         self.progress.is_stopped.store(true, Ordering::Relaxed);
         self.writers.drain(..).for_each(|writer| writer.join().unwrap());
+        self.bursts.take().unwrap().finish();
         let height = number(&network.ok("tx put last yes --wait certified --timeout 60s")["height"]);
 
         let payments = self.progress.payments.load(Ordering::Relaxed);

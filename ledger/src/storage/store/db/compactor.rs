@@ -32,7 +32,7 @@ use super::blob_gc::{BlobGc, Churn};
 use super::merge_guard::{self, MergeGuard};
 use super::options::{APPEND_ONLY, StoreOptions, is_log};
 use super::scan::ScanSource;
-use super::space::{self, Floor};
+use super::space::Floor;
 use super::{Database, MAX_ITERATED_TABLES, open_files};
 use crate::chain::change::KeyChange;
 use crate::storage::store::Store;
@@ -240,7 +240,7 @@ impl CompactionWorker {
 
     fn free_values(&mut self) -> Result<(), StoreError> {
         let floor = *self.shared.floor.lock();
-        let room = || self.database.room_for_values(floor);
+        let room = || self.database.room_for_copies(floor);
         (self.blob_gc).step(&self.database, &self.shared.churn, room, Instant::now())
     }
 
@@ -254,11 +254,9 @@ impl CompactionWorker {
             return Ok(());
         }
         self.remaining = None;
-        let drained = self.run_pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
+        let drained = self.run_pass(|layout, family, _| layout.drain(open_files::budget()).filter(|_| is_log(family)));
         let remaining = self.level0_counts();
-        // RocksDB's own merges may take the rest of the room at the same time.
-        let room = space::room(self.database.free_space()?, self.shared.floor.lock().bytes) / 4;
-        drained.and(self.run_pass(|layout, _| layout.coalesce(room)))?;
+        drained.and(self.run_pass(|layout, _, room| layout.coalesce(room)))?;
         self.remaining = Some(remaining);
         Ok(())
     }
@@ -268,10 +266,10 @@ impl CompactionWorker {
         [Family::Headers, Family::Bodies, Family::Journal].map(tables)
     }
 
-    /// Compacts every family, even if one fails.
+    /// Compacts every family, even if one fails. `choose` also gets the bytes that an optional step may write.
     fn run_pass(
         &mut self,
-        choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
+        choose: impl Fn(&TableLayout<'_>, Family, u64) -> Option<CompactionStep>,
     ) -> Result<(), StoreError> {
         let results = APPEND_ONLY.map(|family| self.compact_family(family, &choose));
         results.into_iter().collect()
@@ -280,14 +278,17 @@ impl CompactionWorker {
     fn compact_family(
         &mut self,
         family: Family,
-        choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
+        choose: impl Fn(&TableLayout<'_>, Family, u64) -> Option<CompactionStep>,
     ) -> Result<(), StoreError> {
         let mut previous = None;
         let mut has_run = false;
         while !self.is_stopped() {
             let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
             let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.corrupt_tables);
-            let Some(step) = choose(&layout, family) else { break };
+            // Such a step frees nothing, and RocksDB's own merges may take the rest of the room at the same time.
+            let floor = Floor { is_reached: false, ..*self.shared.floor.lock() };
+            let room = self.database.room_for_copies(floor)? / 4;
+            let Some(step) = choose(&layout, family, room) else { break };
             if previous.as_ref() == Some(&step) {
                 // A failed compaction shows only as the same step coming up again.
                 if has_run {

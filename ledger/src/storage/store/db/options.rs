@@ -35,7 +35,7 @@ pub(super) const UNIVERSAL: [Family; 4] = [Family::Recent, Family::State, Family
 /// Families whose keys only grow. RocksDB empties level 0 of the last two itself, but never merges their tables.
 pub(super) const APPEND_ONLY: [Family; 5] =
     [Family::Headers, Family::Bodies, Family::Journal, Family::Certificates, Family::Results];
-/// The size at which a merge in those families starts another table. They are most of a store's files.
+/// The size at which a merge in those families, except the bodies, starts another table. They are most of a store's files.
 pub(super) const APPEND_ONLY_TABLE_BYTES: u64 = 128 * 1024 * 1024;
 
 /// The store settings that an operator can tune.
@@ -146,7 +146,9 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     settings.set_arena_block_size((options.write_buffers / 128).clamp(4 * KIB, MIB));
     settings.set_level_compaction_dynamic_level_bytes(true);
     settings.set_max_bytes_for_level_base(u64::try_from(options.write_buffers).unwrap_or(u64::MAX));
-    let table_bytes = if APPEND_ONLY.contains(&family) { APPEND_ONLY_TABLE_BYTES } else { 32 * 1024 * 1024 };
+    // Freeing pruned bodies rewrites a table, which must fit on a full disk.
+    let has_large_tables = APPEND_ONLY.contains(&family) && family != Family::Bodies;
+    let table_bytes = if has_large_tables { APPEND_ONLY_TABLE_BYTES } else { 32 * 1024 * 1024 };
     settings.set_target_file_size_base(table_bytes);
     settings.set_compression_type(DBCompressionType::Lz4);
     match family {

@@ -23,8 +23,8 @@ impl Database {
         free_space(self.dir())
     }
 
-    /// The bytes that freeing replaced values may write. See [`room`].
-    pub(super) fn room_for_values(&self, floor: Floor) -> Result<u64, StoreError> {
+    /// The bytes that freeing replaced values, or merging small tables, may write. See [`room`].
+    pub(super) fn room_for_copies(&self, floor: Floor) -> Result<u64, StoreError> {
         let mut files = fs::read_dir(self.dir()).into_iter().flatten().flatten();
         let is_backed_up = files.any(|file| {
             file.path().extension().is_some_and(|extension| extension == "blob")

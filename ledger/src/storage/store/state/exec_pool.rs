@@ -12,7 +12,7 @@ use crate::storage::store::planned_cores;
 /// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
 const MIN_PARALLEL_KEYS: usize = 256;
 
-/// A node's configuration allows no more either.
+/// The most threads that a pool gets by default, which is also the limit of `execution.threads`.
 const MAX_DEFAULT_THREADS: usize = 256;
 
 /// The threads that execute a block's transactions in parallel.
@@ -22,8 +22,8 @@ pub struct ExecutionPool(Option<ThreadPool>);
 impl ExecutionPool {
     /// Creates a pool of `threads` threads. The calling thread sleeps while they work.
     ///
-    /// 0 means one thread per two [planned cores](planned_cores), because signature checks, the log and the network need cores too, and parallel
-    /// execution uses somewhat more CPU time in total.
+    /// 0 means one thread per two [planned cores](planned_cores), because signature checks, the log and the network
+    /// need cores too, and parallel execution uses somewhat more CPU time in total.
     ///
     /// # Errors
     /// If the threads cannot be spawned.

@@ -201,7 +201,7 @@ class AssetOperations:
         return self._instruct(nominee[0], id, ("take_over", fields), asset._replace(later_issuer=None))
 
     def _asset_for(self, payer: Account) -> AssetState:
-        """The state for a draw, which must be current if the draw may be an issue: `submit` does not renew its guard."""
+        """The state for a draw, which must be current if it may be an issue: `submit` does not renew its guard."""
         asset = self._asset()
         return self._asset(is_fresh=True) if asset.may_have_taken_over(payer) else asset
 

@@ -149,7 +149,7 @@ class AssetRecord(TypedDict):
     decimals: str
     issuer: str  # the current one
     cap: str | None
-    issued: str  # a gateway leaves it out for a caller with an own part
+    issued: str  # despite its type, absent behind a gateway that limits the caller to its own part
     version: Version
     nominee: NotRequired[str | None]  # the account that may take over as the issuer
     controls: NotRequired[bool]  # whether the issuer may freeze accounts and force transfers

@@ -51,10 +51,12 @@ impl Restore {
             CliError::usage(format!("--address {}: the port is missing", self.address))
                 .hint("give HOST:PORT, for example node1.example.org:7400")
         })?;
-        super::require_folder(&self.backup)?;
         let name = match &self.name {
             Some(name) => name.clone(),
-            None => BackupManifest::read(&self.backup).map_err(RestoreError::from).map_err(restore_error)?.node,
+            None => {
+                super::require_exists(&self.backup)?;
+                BackupManifest::read(&self.backup).map_err(RestoreError::from).map_err(restore_error)?.node
+            }
         };
         let config = self.config(listen).map_err(|error| {
             CliError::general("config", error)
@@ -68,6 +70,7 @@ impl Restore {
             listen,
             passphrase: self.passphrase.read(false)?,
         };
+        super::require_exists(&self.backup)?;
         let progress = Progress::new(output, "bytes", 0);
         let restored = restore_with(&self.backup, &self.genesis, &options, &config, &mut |done, total| {
             progress.set(done, total);

@@ -163,7 +163,7 @@ fn files_are_emptied_up_to_the_last_one_that_pays() {
 fn the_reserve_is_used_only_by_a_node_that_has_reached_it_and_not_while_a_backup_keeps_the_files() {
     let state = State::new(&[0..1, 1..2]);
     let free = state.database.free_space().unwrap();
-    let has_room = |bytes, is_reached| state.database.room_for_values(Floor { bytes, is_reached }).unwrap() > 0;
+    let has_room = |bytes, is_reached| state.database.room_for_copies(Floor { bytes, is_reached }).unwrap() > 0;
     let cases = [(free / 4, false), (free / 4 * 3, false), (free * 2, false), (free * 2, true)];
     assert_eq!(cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)), [true, true, false, true]);
     std::fs::hard_link(&state.files("blob")[0], state.dir.path().join("backup")).unwrap();
