@@ -22,7 +22,8 @@ cp "$1" root/srv/released.yaml
 # The guest cannot compile, so the build stage only supplies the programs.
 {
     printf 'FROM scratch AS build\nCOPY quipu quipu-node /usr/local/bin/\n'
-    sed -n '/^FROM debian/,$p' "$CHECKOUT/$folder/Dockerfile"
+    # Under emulation, five health checks every ten seconds can take the whole processor, and then all time out.
+    sed -n '/^FROM debian/,$p' "$CHECKOUT/$folder/Dockerfile" | sed 's/--interval=10s --timeout=6s/--interval=60s --timeout=60s/'
 } >"root/srv/quipu/$folder/Dockerfile"
 boot
 
