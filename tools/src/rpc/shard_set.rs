@@ -91,12 +91,16 @@ impl ShardSet {
 
     /// Reads the session's ledger and its fellow shards. A shard that refuses the session's key is tried with each of
     /// `keys`. `None` if the ledger is not a shard, or has been removed and unlinked.
+    ///
+    /// `--timeout`, if given, replaces `timeout` for the session's ledger alone. Another shard that is down must not use
+    /// it up, because the command can go on without that shard.
     pub(crate) async fn read(
         session: &Session,
         keys: &[SharedKey],
         timeout: Duration,
     ) -> Result<Option<Self>, CliError> {
-        let given = Shard::read(session, ledger_name(None, &session.genesis), timeout).await?;
+        let own_timeout = session.timeout.unwrap_or(timeout);
+        let given = Shard::read(session, ledger_name(None, &session.genesis), own_timeout).await?;
         let Some(given) = given else { return Ok(None) };
         let is_linked = |network: &NetworkId| {
             *network == given.network() || given.contacts.iter().any(|(linked, _)| linked == network)

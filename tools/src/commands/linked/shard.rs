@@ -398,7 +398,7 @@ impl Add {
     ) -> Result<RingArgs, CliError> {
         let mut args = self.ring.with_ledgers(&[path.to_owned()]);
         if let Some(others) = read_shard_set(shards.ledgers(), global).await? {
-            let inheritance = Inheritance::plan(&others, joining, shards.namespace(), self.reading).await?;
+            let inheritance = Inheritance::plan(&others, joining, shards.namespace(), self.reading, global).await?;
             let founder = self.shard.is_none().then(|| path.join(ADMINISTRATOR_KEY_FILE));
             args.approval = args.approval.inheriting(inheritance, founder);
         }

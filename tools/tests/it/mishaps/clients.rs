@@ -99,3 +99,22 @@ fn after_a_restore_to_before_a_rotation_the_error_names_the_saved_membership() {
     fs::remove_file(file.split(')').next().unwrap()).unwrap();
     network.ok("get first");
 }
+
+/// Regression: the first read of a membership change gave up after ten seconds, and advised a longer `--timeout`.
+#[test]
+fn a_membership_change_waits_for_the_nodes_as_long_as_its_timeout_says() {
+    let network = Network::prepare(&["acme"], &[]);
+    network.init("spare");
+    network.ok("key generate bea.key");
+    let changes = ["node add spare/node.pub.toml --sign node.request", "member add bea bea.key"];
+    std::thread::scope(|scope| {
+        let run = |change| network.run(&format!("{change} --administrator acme.key --timeout 2min"));
+        let commands = changes.map(|change| scope.spawn(move || run(change)));
+        // Nothing shows that a command is still waiting, except that it outlasts the default timeout.
+        std::thread::sleep(std::time::Duration::from_secs(13));
+        let _node = crate::run::daemon::start(network.dir(), "acme");
+        for command in commands {
+            command.join().unwrap().expect(0);
+        }
+    });
+}

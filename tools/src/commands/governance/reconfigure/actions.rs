@@ -184,7 +184,7 @@ impl ActionArgs {
     ) -> Result<Vec<Prepared>, CliError> {
         let session = Session::of_ledger(&ledger, global);
         let network = ledger.network();
-        let before = await_stable_membership(&ledger.client, ledger.timeout).await?;
+        let before = await_stable_membership(&session, ledger.timeout).await?;
         let governance = read_governance(&ledger.client, &before, ledger.timeout).await?;
         let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
         // A request file can be signed later, by administrators whose keys are elsewhere.

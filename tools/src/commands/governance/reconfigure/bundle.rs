@@ -52,7 +52,7 @@ pub(super) async fn submit_bundle(
     timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
     require_network(session, bundle)?;
-    let current = await_stable_membership(&session.client, timeout).await?;
+    let current = await_stable_membership(session, timeout).await?;
     let governance = read_governance(&session.client, &current, timeout).await?;
     let mut pending = goal::pending(&session.client, bundle, &governance, timeout).await?;
     let needs_transactions = pending.upgrade.is_some() || pending.policy.is_some();

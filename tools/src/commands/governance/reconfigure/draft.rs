@@ -89,7 +89,7 @@ impl Draft {
         output: Output,
     ) -> Result<Self, CliError> {
         let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let before = await_stable_membership(&session.client, timeout).await?;
+        let before = await_stable_membership(session, timeout).await?;
         let mut draft = Self { after: before.membership.clone(), before, warnings: Vec::new(), earlier: None };
         let Some(path) = args.sign.as_ref().filter(|_| args.append) else {
             return Ok(draft);

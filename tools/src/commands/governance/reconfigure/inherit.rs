@@ -15,12 +15,14 @@ use quipu_ledger::operation::Namespace;
 
 use super::await_stable_membership;
 use super::validation::{normalise, validate};
+use crate::args::GlobalArgs;
 use crate::commands::governance::agreement::{ended_keys, refuse_revoked};
 use crate::commands::governance::hosted::ReadingArgs;
 use crate::commands::governance::placeholder;
 use crate::error::CliError;
 use crate::rpc::levels::has_controls;
 use crate::rpc::shard_set::{Shard, ShardSet};
+use crate::session::Session;
 
 /// The requests that make a ledger like the other shards.
 #[derive(Clone, Debug)]
@@ -44,6 +46,7 @@ impl Inheritance {
         ledger: &Ledger,
         namespace: &Namespace,
         reading: ReadingArgs,
+        global: &GlobalArgs,
     ) -> Result<Self, CliError> {
         let network = ledger.network();
         let ring = shards.rings.get(namespace);
@@ -58,7 +61,7 @@ impl Inheritance {
         let is_shared = |name: &Namespace| current.clone().all(|shard| shard.current.membership.rights(name).is_some());
         wanted.namespaces.retain(|listed| is_shared(&listed.name));
 
-        let before = await_stable_membership(&ledger.client, ledger.timeout).await?.membership;
+        let before = await_stable_membership(&Session::of_ledger(ledger, global), ledger.timeout).await?.membership;
         let own_records = ledger.reader().member_records().await?;
         let members = model.current.members();
         let keys = Vec::from_iter(members.iter().chain(&before.members).map(|member| member.key));

@@ -16,7 +16,7 @@ use super::{APPROVALS_HINT, edits, key_holder};
 use crate::commands::governance::hosted;
 use crate::error::{CliError, ExitKind};
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// How often a change is sent again, or its effect is polled for.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,11 +38,14 @@ pub(super) async fn applied_at(
     Ok(None)
 }
 
-/// Waits until no change is in progress, then returns the active membership.
-pub(super) async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<FetchedMembership, CliError> {
+/// Waits up to `timeout` until no change is in progress, then returns the active membership.
+pub(super) async fn await_stable_membership(
+    session: &Session,
+    timeout: Duration,
+) -> Result<FetchedMembership, CliError> {
     let mut backoff = Backoff::new(timeout);
     loop {
-        let current = FetchedMembership::read_or_proven(client, timeout.min(READ_TIMEOUT)).await?;
+        let current = FetchedMembership::read_or_proven(&session.client, session.read_timeout()).await?;
         if current.membership.outgoing.is_empty() {
             return Ok(current);
         }

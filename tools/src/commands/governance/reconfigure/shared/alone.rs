@@ -118,7 +118,7 @@ impl Editor<'_> {
         let mut others = self.keys.iter();
         loop {
             let connection_key = session.connection_key().public();
-            let read = session.client.members(self.read_timeout).await.map_err(CliError::from);
+            let read = session.client.members(session.read_timeout()).await.map_err(CliError::from);
             let is_unusable = match &read {
                 Ok(members) => members.get(&connection_key).is_some_and(|member| self.names.contains(&member.name)),
                 Err(error) => error.code == "stranger",
