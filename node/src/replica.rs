@@ -189,7 +189,7 @@ pub struct Replica {
     keeping_up_since: BTreeMap<Slot, Tick>,
     /// The membership requests that wait for room in the leader's log, oldest first.
     held_changes: VecDeque<reconfiguration::HeldChange>,
-    /// Only `compat.rs` uses this, for the locks that a released `Action` cannot carry.
+    /// Only `compat` uses this, for the locks that a released `Action` cannot carry.
     pub(crate) released_locks: Vec<(PersistSeq, QuorumCertificate)>,
 }
 

@@ -202,7 +202,7 @@ impl Peers {
         levels
     }
 
-    /// Only for `compat.rs`: sets the receiver of the frames that the queue of `Network::start` cannot carry. The
+    /// Only for `compat`: sets the receiver of the frames that the queue of `Network::start` cannot carry. The
     /// released event loop knows the network only by this handle.
     pub(crate) fn set_released_loop(&self, receiver: QuotaSender) {
         self.0.lock().released_loop = Some(Arc::new(receiver));

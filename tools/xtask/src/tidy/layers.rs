@@ -104,7 +104,11 @@ const LAYERS: &[Layers] = &[
         parent: &["applications"],
         order: &["sender", "rule_list step", "intent link members shard", "asset", "cel policy"],
     },
-    Layers { source: "ledger/src", parent: &["proofs"], order: &["evidence proof", "journal receipt witness"] },
+    Layers {
+        source: "ledger/src",
+        parent: &["proofs"],
+        order: &["time_proof", "evidence proof", "journal receipt witness"],
+    },
     Layers {
         source: "ledger/src",
         parent: &["chain"],
@@ -170,7 +174,7 @@ impl Layers {
     fn module_of(&self, file: &str) -> Option<Vec<String>> {
         let path = file.strip_prefix(self.source)?.strip_prefix('/')?.strip_suffix(".rs")?;
         let module: Vec<String> = path.trim_end_matches("/mod").split('/').map(str::to_owned).collect();
-        let is_exempt = ["lib", "compat"].contains(&path) || module.iter().any(|name| name == "tests");
+        let is_exempt = path == "lib" || module.iter().any(|name| name == "compat" || name == "tests");
         (!is_exempt && self.child(&module).is_some()).then_some(module)
     }
 
