@@ -154,7 +154,7 @@ pub use crate::copies::{backup, snapshot, transfer};
 pub use crate::copies::{export, verify};
 pub use crate::encoding::{codec, display, limits};
 pub use crate::execution::{execute, governance, recorded};
-pub use crate::proofs::{evidence, journal, proof, receipt, witness};
+pub use crate::proofs::{evidence, journal, proof, receipt, time_proof, witness};
 pub use crate::storage::{atomic_file, sync};
 #[cfg(feature = "store")]
 pub use crate::storage::{prover, store};

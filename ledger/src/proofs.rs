@@ -4,4 +4,5 @@ pub mod evidence;
 pub mod journal;
 pub mod proof;
 pub mod receipt;
+pub mod time_proof;
 pub mod witness;

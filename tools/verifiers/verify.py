@@ -19,6 +19,7 @@ Exit codes: 0 all is true; 1 something cannot be read; 2 wrong usage; 3 somethin
 """
 
 import argparse
+import base64
 import bisect
 import contextlib
 import functools
@@ -2057,7 +2058,7 @@ def check_receipt(data, zero, trust=None):
 
 
 SenderProof = structure(
-    version=only(u8, lambda version: version == 160, "a version"), content=enum(listed=blob, edit=blob)
+    version=only(u8, lambda version: version == 160, "a version"), content=enum(listed=blob, edit=blob, record=blob)
 )
 MAX_SENDER_PROOF_BYTES = 3 * 2**20 + 16
 SenderName = namedtuple("SenderName", "name organisation source height at_transaction")
@@ -2093,17 +2094,23 @@ def name_sender(proven: Proven, zero: Any, sender_proof: bytes | None = None, tr
         name = listed_name(block, proven)
         expect(name, "its membership block does not list the sender's key")
         return name
-    given = check_receipt(content, zero, trust)
-    step, edit = carried_step(given.transaction.body)
-    gave_key = step == "edit_member" and edit.new and edit.new.key == proven.transaction.body.sender
-    is_earlier = given.outcome[0] == "applied" and given.place[0] < proven.place[0]
+    if kind == "record":
+        proof, answer, _, _, _, voters, _ = check_state_proof(content, zero, trust)
+        key = state_key_of(SYSTEM_NAMESPACE, b"signer/" + proven.transaction.body.sender.hex().encode())
+        expect(proof.question == ("key", key) and key in answer, "it does not show the record of the sender's key")
+        edit, height, gave_key = decode(SignerRecord, answer[key][0]), answer[key][1].height, True
+    else:
+        given = check_receipt(content, zero, trust)
+        step, edit = carried_step(given.transaction.body)
+        gave_key = step == "edit_member" and edit.new and edit.new.key == proven.transaction.body.sender
+        height, voters, gave_key = given.place[0], given.voters, gave_key and given.outcome[0] == "applied"
     reported = {block.hash for block in proven.voters.recoveries}
-    hides_recovery = any(block.hash not in reported for block in given.voters.recoveries)
+    hides_recovery = any(block.hash not in reported for block in voters.recoveries)
     expect(
-        gave_key and is_earlier and not hides_recovery,
+        gave_key and height < proven.place[0] and not hides_recovery,
         "it does not show an earlier edit that gave the sender's key to a member",
     )
-    return SenderName(edit.name, edit.organisation, "edit", given.place[0], False)
+    return SenderName(edit.name, edit.organisation, "edit", height, False)
 
 
 # --- Section 20: state proofs ---------------------------------------------------------------------------------------
@@ -2206,6 +2213,21 @@ def check_journal(proof: Any, voters: Voters, certified: Any, naming: Any) -> An
     signed = names(signers(proof.certified.certificate, voters.electorate))
     moment = naming.header.time if proof.height == newest else None
     return proof, *read_answer(proof, entries), certified, signed, voters, moment
+
+
+TimeProof = structure(version=only(u8, lambda version: version == 161, "a version"), header=blob, next=Footing)
+MAX_TIME_PROOF_BYTES = 4096
+
+
+def check_time_proof(data: bytes, height: int, certified: Any) -> tuple[int, int]:
+    """From when and until when the state after block `height` was the latest. `certified` is the certified header of
+    that state's proof."""
+    proof = decode(TimeProof, data, MAX_TIME_PROOF_BYTES)
+    block, following = read_header(proof.header), read_header(proof.next.header)
+    expect_below(following.header.height, following.hash, proof.next.path, certified)
+    is_pair = block.header.height == height and following.header.previous == block.hash
+    expect(is_pair, f"it does not have block {height} and the next one")
+    return block.header.time, following.header.time
 
 
 BalanceProof = structure(
@@ -4653,16 +4675,46 @@ class _OtherDocument(Wrong):
     """The receipt is valid, but not for this document."""
 
 
+LABELLED_DIGEST = re.compile(rb"sha(?:-|2-)?256 ?(?:\(.*\) *)?[:=-] *([^) ]*)", re.IGNORECASE)
+
+
+def digest_spellings(digest: bytes) -> list[bytes]:
+    return [encoding(digest).rstrip(b"=") for encoding in (base64.b64encode, base64.urlsafe_b64encode)]
+
+
+def is_digest(value: bytes, digest: bytes) -> bool:
+    """Whether a value is this SHA-256 digest in a usual spelling, by "Recording a file" in section 18."""
+    line = value.strip(b" \t\n\x0c\r")
+    labelled = LABELLED_DIGEST.fullmatch(line)
+    parts = [line, line.removeprefix(b"0x"), labelled[1] if labelled else b""]
+    parts += [line[:64]] if line[64:66] in (b"  ", b" *") else []
+    is_spelled = any(
+        part.lower() == digest.hex().encode() or part.removesuffix(b"=") in digest_spellings(digest) for part in parts
+    )
+    return value == digest or (is_spelled and b"\n" not in line)
+
+
 def match_document(path: str, transaction: Any) -> str:
-    """Says where an applied transaction has stored the hash of a file. `-` is standard input."""
+    """Says where an applied transaction has stored a file, or its hash. `-` is standard input."""
     with open(0 if path == "-" else path, "rb") as file:
-        digest = "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
+        digest = hashlib.file_digest(file, "sha256").digest()
     name = "standard input" if path == "-" else shown(os.fsencode(path))
-    places = [place for place, value in stored_values(transaction.body).items() if value == digest.encode()]
-    if not places:
-        raise _OtherDocument(f"{name} has the hash {digest}, which transaction {transaction.id.hex()} did not store")
-    space, key, _ = min(places)
-    return f"{name} has the hash that is stored under '{shown(key)}' in {space}"
+    values = sorted(stored_values(transaction.body).items())
+    for (space, key, _), value in values:
+        if is_digest(value, digest):
+            return f"{name} has the hash that is stored under '{shown(key)}' in {space}"
+        if hashlib.sha256(value).digest() == digest:
+            return f"{name} is the value that is stored under '{shown(key)}' in {space}"
+    for (space, key, _), value in values:
+        if digest.hex().encode() in value.lower() or any(part in value for part in digest_spellings(digest)):
+            raise _OtherDocument(f"{name} is unchanged, but its hash is only a part of '{shown(key)}' in {space}")
+    for kind, operation in transaction.body.operations:
+        value = operation.condition[1] if kind == "require" and operation.condition[0] == "value" else None
+        if value is not None and (is_digest(value, digest) or hashlib.sha256(value).digest() == digest):
+            key = f"'{shown(operation.key)}' in {operation.namespace}"
+            raise _OtherDocument(f"{name} is unchanged, but the transaction only required that {key} records it")
+    stored = f"which transaction {transaction.id.hex()} did not store"
+    raise _OtherDocument(f"{name} has the hash sha256:{digest.hex()}, {stored}")
 
 
 def run_receipt(options, network, zero):
@@ -4691,6 +4743,9 @@ def run_receipt(options, network, zero):
     if outcome[0] == "applied":
         say_decision(transaction.body)
     say_instructions(transaction.body.operations, is_applied=outcome[0] == "applied")
+    if outcome[0] == "applied" and all(kind == "require" for kind, _ in transaction.body.operations):
+        latest = min(transaction.body.expires_at, certified.header.time)
+        say("attested", f"its conditions held at one moment, no later than {date(latest)}")
     say("sender", transaction.body.sender.hex())
     say("name", sender_text(sender))
     for operation in transaction.body.operations:
@@ -4701,6 +4756,23 @@ def run_receipt(options, network, zero):
         say_witnessed(witnessed)
     if matched is not None:
         say("file", matched)
+
+
+def read_period(options: argparse.Namespace, height: int, certified: Any) -> tuple[int, int] | None:
+    """The period of a proven state, by the file of `--time-proof`, or the one beside the proof."""
+
+    def read(path: str) -> tuple[int, int]:
+        with open(path, "rb") as file, about(f"its time proof {shown(os.fsencode(path))}"):
+            return check_time_proof(file.read(MAX_TIME_PROOF_BYTES + 1), height, certified)
+
+    if options.time_proof is not None:
+        return read(options.time_proof)
+    if os.path.isfile(beside := f"{options.file}.time"):
+        try:
+            return read(beside)
+        except (OSError, Error) as error:
+            print(f"warning: {options.file}: {error}; this file is ignored", file=sys.stderr)
+    return None
 
 
 def run_proof(options, _, zero):
@@ -4718,6 +4790,7 @@ def run_proof(options, _, zero):
     if options.max_age is not None:
         expect(moment is not None, "it is of an earlier state, and does not say what came later")
         expect_recent(moment, options.max_age)
+    period = read_period(options, proof.height, certified)
     kind, asked = proof.question
     if definition:
         what, answer = balance_text(asked, answer, definition), {}
@@ -4735,6 +4808,8 @@ def run_proof(options, _, zero):
         say_balance(key, value)
     if bucket is not None:
         say("shard", f"this ledger served bucket {bucket} after that block")
+    if period is not None:
+        say("period", f"this was the latest state from {date(period[0])} until {date(period[1])}")
     say_certified(certified, signed, voters)
 
 
@@ -4773,11 +4848,12 @@ def read_arguments():
     receipt = kinds.add_parser("receipt", help="one transaction, and what came of it")
     receipt.set_defaults(run=run_receipt)
     receipt.add_argument(
-        "--file", dest="document", help="require that it took effect and stored this file's hash; - is standard input"
+        "--file", dest="document", help="require that it took effect and recorded this file; - is standard input"
     )
     receipt.add_argument("--sender-proof", metavar="FILE", help="names the sender [default: RECEIPT.sender, if valid]")
     proof = kinds.add_parser("proof", help="what keys held after some block, or that they held nothing")
     proof.set_defaults(run=run_proof)
+    proof.add_argument("--time-proof", metavar="FILE", help="when the state held [default: PROOF.time, if valid]")
     for kind in (receipt, proof):
         kind.add_argument("--trust", type=block_name, metavar="HEIGHT:HASH", help="a block that you know to be true")
         kind.add_argument("--max-age", type=age, metavar="TIME", help="refuse what was certified earlier, like 1h")

@@ -10,13 +10,17 @@ use quipu_crypto::id::Height;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use crate::applications::members::Signer;
+use crate::applications::policy::Name;
 use crate::applications::step::Step;
 use crate::chain::block::{Block, BlockError};
 use crate::chain::result::Outcome;
+use crate::chain::system::system_key;
 use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::display::quote_word;
 use crate::encoding::limits::MAX_SENDER_PROOF_BYTES;
-use crate::proofs::receipt::{Receipt, ReceiptError, VerifiedReceipt, VerifyPolicy};
+use crate::proofs::proof::{StateProof, StateProofError, StateQuery, VerifiedState};
+use crate::proofs::receipt::{Receipt, ReceiptError, VerifiedCertification, VerifiedReceipt, VerifyPolicy};
 
 /// The format version of sender proofs. No other kind of file begins with this byte.
 const SENDER_PROOF_VERSION: u8 = 160;
@@ -34,6 +38,8 @@ enum Content {
     Listed(ByteBuf),
     /// The encoded receipt of an edit.
     Edit(ByteBuf),
+    /// The encoded state proof of the [`Signer`] record that an edit has left. Release 0.5 cannot read this variant.
+    Record(ByteBuf),
 }
 
 /// The member that one block of the chain has associated with a sender's key.
@@ -79,8 +85,8 @@ pub enum SenderProofError {
     /// The membership block does not list the sender.
     #[error("its membership block does not list the sender's key")]
     NotListed,
-    /// The edit's receipt cannot be decoded.
-    #[error("it contains a malformed receipt: {0}")]
+    /// The edit's receipt, or the proof of its record, cannot be decoded.
+    #[error("it contains a malformed receipt or state proof: {0}")]
     Malformed(DecodeError),
     /// The edit's receipt is invalid, or lacks the trusted block.
     #[error("the receipt in it is not accepted: {0}")]
@@ -88,6 +94,9 @@ pub enum SenderProofError {
     /// The receipt is valid, but is not that of an earlier edit of this chain that gave the key.
     #[error("it does not show an earlier edit that gave the sender's key to a member")]
     NotGiven,
+    /// The proof of the edit's record is invalid, or lacks the trusted block.
+    #[error("the state proof in it is not accepted: {0}")]
+    Record(Box<StateProofError>),
 }
 
 impl SenderName {
@@ -142,6 +151,20 @@ impl SenderProof {
         Self { version: SENDER_PROOF_VERSION, content: Content::Edit(ByteBuf::from(receipt)) }
     }
 
+    /// A proof from the encoded state proof of the sender's [`Signer`] record, for an edit whose block is pruned. Like
+    /// any state proof, it discloses the next key, which may be in another namespace.
+    #[must_use]
+    pub fn record(proof: Vec<u8>) -> Self {
+        Self { version: SENDER_PROOF_VERSION, content: Content::Record(ByteBuf::from(proof)) }
+    }
+
+    /// The state proof of a [`Self::record`]. `None` for any other sender proof, or if that is malformed.
+    #[must_use]
+    pub fn state_proof(&self) -> Option<StateProof> {
+        let Content::Record(bytes) = &self.content else { return None };
+        StateProof::decode(bytes).ok()
+    }
+
     /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -183,6 +206,12 @@ impl SenderProof {
                 let edit = edit.map_err(|error| SenderProofError::Receipt(Box::new(error)))?;
                 given_by(&edit, receipt).ok_or(SenderProofError::NotGiven)
             }
+            Content::Record(bytes) => {
+                let proof = StateProof::decode(bytes).map_err(SenderProofError::Malformed)?;
+                let state = proof.verify(genesis, &VerifyPolicy { trust, not_before: None });
+                let state = state.map_err(|error| SenderProofError::Record(Box::new(error)))?;
+                recorded_in(&state, receipt).ok_or(SenderProofError::NotGiven)
+            }
         }
     }
 }
@@ -193,15 +222,32 @@ fn given_by(edit: &VerifiedReceipt, receipt: &VerifiedReceipt) -> Option<SenderN
         return None;
     };
     let gave_key = edit.outcome == Outcome::Applied && step.new?.key == receipt.transaction.body().sender;
-    let is_earlier = edit.version.height < receipt.version.height;
+    let height = edit.version.height;
+    (gave_key && precedes(height, &edit.certified, receipt)).then(|| edited(&step.name, &step.organisation, height))
+}
+
+/// The name in the record of the sender of `receipt`, if `state` shows that record.
+fn recorded_in(state: &VerifiedState, receipt: &VerifiedReceipt) -> Option<SenderName> {
+    let key = system_key(&Signer::key(&receipt.transaction.body().sender));
+    let record = state.entries.first().filter(|_| state.question == StateQuery::Key(key))?;
+    let signer = Signer::decode(&record.value).ok()?;
+    let height = record.version.height;
+    precedes(height, &state.certified, receipt).then(|| edited(&signer.name, &signer.organisation, height))
+}
+
+/// Whether an edit at `height`, which `certified` proves, may name the sender of `receipt`.
+fn precedes(height: Height, certified: &VerifiedCertification, receipt: &VerifiedReceipt) -> bool {
     // A verifier reports only the recoveries of the sender's receipt, so the name must not rest on any other.
     let reported = &receipt.certified.recoveries;
-    let hides_recovery = edit.certified.recoveries.iter().any(|recovery| !reported.contains(recovery));
-    (gave_key && is_earlier && !hides_recovery).then(|| SenderName {
-        name: step.name.as_str().to_owned(),
-        organisation: step.organisation.as_str().to_owned(),
+    height < receipt.version.height && certified.recoveries.iter().all(|recovery| reported.contains(recovery))
+}
+
+fn edited(name: &Name, organisation: &Name, height: Height) -> SenderName {
+    SenderName {
+        name: name.as_str().to_owned(),
+        organisation: organisation.as_str().to_owned(),
         source: NameSource::Edit,
-        height: edit.version.height,
+        height,
         at_transaction: false,
-    })
+    }
 }

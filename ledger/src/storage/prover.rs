@@ -8,6 +8,7 @@ mod historical;
 mod membership;
 mod receipt;
 mod state;
+mod time_proof;
 pub(crate) mod voter_path;
 
 pub use self::historical::HistoricalPage;

@@ -374,7 +374,8 @@ fn cors(settings: &HttpSettings) -> CorsLayer {
     let origins = settings.origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
     // Tracing libraries send `tracestate` along with `traceparent`.
     let [last_event, trace_state] = ["last-event-id", "tracestate"].map(HeaderName::from_static);
-    let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt", NETWORK_HEADER].map(HeaderName::from_static);
+    let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt", "quipu-discloses", NETWORK_HEADER]
+        .map(HeaderName::from_static);
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::POST])

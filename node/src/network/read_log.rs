@@ -236,6 +236,7 @@ fn describe_extended(request: &ExtendedRequestBody, line: &mut AccessLine) -> &'
         }
         ExtendedRequestBody::Governance { .. } => "governance",
         ExtendedRequestBody::HeightBefore { .. } => "height_before",
+        ExtendedRequestBody::ProveTime { .. } => "time_proof",
         ExtendedRequestBody::MembershipSummary { .. }
         | ExtendedRequestBody::EverListed { .. }
         | ExtendedRequestBody::Members { .. }

@@ -214,6 +214,21 @@ impl MemoryReservation {
         Ok(response)
     }
 
+    /// Like [`Self::raw`] for a state proof, with a header that says what else it shows.
+    ///
+    /// # Errors
+    /// As for [`Self::raw`].
+    pub fn raw_proof<const N: usize>(
+        self,
+        proof: Vec<u8>,
+        headers: [(&'static str, String); N],
+    ) -> Result<Response, Problem> {
+        const DISCLOSES: &str = "neighbouring keys, and unsalted hashes of other records";
+        let mut response = self.raw(proof, headers)?;
+        response.headers_mut().insert("quipu-discloses", HeaderValue::from_static(DISCLOSES));
+        Ok(response)
+    }
+
     /// Builds the raw response for a value that was read at `height`. `holder` is the intent that has locked its key.
     pub fn raw_value(self, entry: Entry, height: Height, holder: Option<IntentId>) -> Result<Response, Problem> {
         let height = ("quipu-height", height.to_string());

@@ -650,6 +650,23 @@ def verify_scan_proof(
     return _verify_state(proof, genesis, _prefix_question(prefix, namespace, after), at, max_age, trust)
 
 
+def verify_time(time_proof: bytes, proof: bytes, genesis: Any, trust: Any = None) -> tuple[int, int]:
+    """Verifies the file `PROOF.time` that `quipu` saves beside a proof at a time, and that proof, which may be of any
+    kind. Returns from when and until when its state was the latest, in ms since the epoch. Raises `Wrong` if either is
+    false. This does not check which key the proof is about, as `verify_proof` does."""
+    time_proof = _checked_bytes(time_proof, "a time proof", "the file PROOF.time")
+    proof = _checked_bytes(proof, "a proof", "Client.proof()")
+    zero, trusted = _block_zero(genesis), _trusted(trust)
+    if proof[:1] == b"\x82":
+        proven = verify.check_balance_proof(proof, zero, trusted)[1]
+    elif proof[:1] == b"\x83":
+        proven = verify.check_shard_proof(proof, zero, trusted)[1]
+    else:
+        proven = verify.check_state_proof(proof, zero, trusted)
+    state, _, _, certified, *_ = proven
+    return verify.check_time_proof(time_proof, state.height, certified)
+
+
 def _key_question(key: str | bytes, namespace: str) -> Any:
     namespace, key = checked_namespace(namespace), as_bytes(key)
     return "key", bytes([min(len(namespace), 255)]) + namespace.encode() + key
@@ -1452,7 +1469,10 @@ class Client:
 
     def proof(self, key, namespace="default", at=None, max_age: float | None = None):
         """Fetches the proof of a key's value or of its absence, now or at `at`, for `verify_proof`. `max_age` is as in
-        `receipt`. If `at` is a time, the node chooses the height, and the proof does not show that it chose right."""
+        `receipt`. If `at` is a time, the node chooses the height, and the proof does not show that it chose right.
+
+        The proof also shows the next key, and unsalted hashes of other records. For an outsider, prefer the
+        receipt of a transaction that only requires the value."""
         path = f"/v1/proof/{in_url(checked_namespace(namespace))}/{in_url(key)}"
         return self.ask(path, raw=True, at=_checked_at(at), max_age=_whole_seconds(max_age))
 

@@ -18,6 +18,12 @@ use crate::used_files;
 /// How much of an existing file is searched for a secret key: the size limit of an identity file.
 const MAX_SEARCHED_BYTES: u64 = 1024 * 1024;
 
+/// Whether a second file can be written beside the output `path`. None can beside a device such as `/dev/stdout`.
+pub(crate) fn allows_side_file(path: &Path) -> bool {
+    let is_stream = ["/dev/fd", "/dev/stdout", "/dev/stderr", "/proc"].iter().any(|it| path.starts_with(it));
+    path.is_file() && !is_stream
+}
+
 /// Creates or replaces an output file; see [`replace`]. Refuses one that holds a secret key, is an input of the
 /// command, or is write-protected, which a rename would ignore.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CliError> {

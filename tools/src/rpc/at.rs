@@ -119,15 +119,6 @@ pub(crate) fn with_height(object: Value, at: Option<At>, height: Option<Height>)
     }
 }
 
-/// Warns that a proof of the state at a time leaves the choice of the block unproven.
-pub(crate) fn warn_of_unproven_time(at: Option<At>, height: Height, output: Output) {
-    if at.is_some_and(At::is_time) {
-        output.warn(format_args!(
-            "the proof shows the state after block {height}, but not that this was the last block at that time"
-        ));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -147,6 +147,13 @@ pub(super) async fn request_fresh_block(session: &Session, time: TimeMs, timeout
     let _best_effort = reader.lookup(TransactionId(Hash::ZERO), Some(time)).await;
 }
 
+/// Like [`request_fresh_block`], but for a recent block, because a sole voter dates its block with the requested time.
+pub(crate) async fn request_recent_block(session: &Session, time: TimeMs, timeout: Duration) {
+    let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
+    request_fresh_block(session, time.max(recently), timeout.min(REFRESH_TIMEOUT)).await;
+    tokio::time::sleep(REFRESH_INTERVAL).await;
+}
+
 /// The result of verifying a receipt or a proof that a node has sent.
 pub(crate) type ProofResult<T> = Result<T, StateProofError>;
 

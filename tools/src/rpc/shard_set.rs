@@ -92,8 +92,8 @@ impl ShardSet {
     /// Reads the session's ledger and its fellow shards. A shard that refuses the session's key is tried with each of
     /// `keys`. `None` if the ledger is not a shard, or has been removed and unlinked.
     ///
-    /// `--timeout`, if given, replaces `timeout` for the session's ledger alone. Another shard that is down must not use
-    /// it up, because the command can go on without that shard.
+    /// `--timeout`, if given, replaces `timeout` for the session's ledger alone. Another shard that is down must not
+    /// use it up, because the command can go on without that shard.
     pub(crate) async fn read(
         session: &Session,
         keys: &[SharedKey],

@@ -3,7 +3,8 @@
 #
 # Usage: make-fixtures.sh KIND PROGRAMS RELEASE [FORMAT...]
 #   KIND      raft or paxos: three nodes with that engine at level 0, as described below
-#             level-1, levels-2-3, level-4, level-5, level-6, level-8, store-5-6, services or bft: see that script
+#             level-1, levels-2-3, level-4, level-5, level-6, level-8, store-5-6, services, evidence or bft: see
+#             that script
 #   PROGRAMS  folder with the `quipu` and `quipu-node` of that release
 #   RELEASE   its abbreviated commit hash
 #   FORMAT    chain formats to create (default: 2, the only one for levels-2-3; bft has only 3)
@@ -39,6 +40,7 @@ case $kind in
     level-6) subnet=80 create=create_level_6_fixture ;;
     bft) subnet=90 create=create_bft_fixture ;;
     level-8) subnet=100 create=create_level_8_fixture ;;
+    evidence) subnet=110 create=create_evidence_fixture ;;
     *) echo "usage: make-fixtures.sh KIND PROGRAMS RELEASE [FORMAT...]; its first lines list the kinds" >&2; exit 2 ;;
 esac
 programs=$(cd "${2:?give the folder with the programs}" && pwd)

@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import test, { after } from "node:test";
@@ -149,6 +150,82 @@ test("a document is confirmed exactly if `receipt verify --file` confirms it", a
     assert.equal(await check({ receipt, document }), together, name);
     const { status } = run(`receipt verify ${receipt} --file ${document} --genesis`, GENESIS);
     assert.equal(status, together === RECORDED ? 0 : 3, name);
+  }
+});
+
+test("a document is confirmed in each usual spelling, but not by a mention", async () => {
+  const cases = JSON.parse(readFileSync(new URL("../spellings.json", import.meta.url), "utf8"));
+  write("plot.txt", cases.file);
+  await open(GENESIS);
+  const checkValues = async (...values) => {
+    recordBatch("spelled", ...values.map((value, index) => ({ op: "put", key: `spelled/${index}`, value })));
+    return check({ receipt: "spelled.receipt", document: "plot.txt" });
+  };
+  for (const value of cases.records) assert.equal(await checkValues(value), RECORDED, value);
+  assert.equal(await checkValues(...cases.mentions), "open: An entry mentions this document");
+  assert.equal(await checkValues(...cases.other), MISMATCH);
+});
+
+test("the receipt of a required value, absence or balance is put into words", async () => {
+  quipu("namespace add cash --policy assets --writers everyone");
+  quipu("asset define EUR --decimals 2 --namespace cash");
+  quipu("asset open client/till --asset EUR --namespace cash");
+  quipu("asset issue 12.50 --to client/till --asset EUR --namespace cash");
+  quipu("asset balance client/till --asset EUR --namespace cash --receipt till.receipt");
+  quipu("get note --receipt value.receipt");
+  run("get nothing --receipt absent.receipt");
+  await open(GENESIS);
+  assert.equal(await check({ receipt: "till.receipt" }), "open: This receipt shows the balance of an account");
+  assert.equal(await fact("Available"), "12.50 “EUR”");
+  assert.equal(await check({ receipt: "value.receipt" }), "open: This receipt shows what an entry held");
+  assert.equal(await fact("File fingerprint"), fingerprint("note.txt"));
+  const held = await check({ receipt: "value.receipt", document: "note.txt" });
+  assert.equal(held, "open: An entry held this exact document");
+  assert.equal(await check({ receipt: "value.receipt", document: "empty" }), MISMATCH);
+  assert.equal(await check({ receipt: "absent.receipt" }), "open: This receipt shows that an entry did not exist");
+  assert.equal(await fact("Missing entry"), "“nothing”");
+});
+
+test("a time proof dates its own state proof, and nothing else", async () => {
+  const save = (name) => quipu(`get note --proof --out ${name}.proof --at`, new Date().toISOString()).proof.period;
+  const period = save("first");
+  quipu("tx put between proofs --wait certified");
+  save("second");
+  await open(GENESIS);
+  const files = { receipt: "first.proof", document: "note.txt" };
+  assert.equal(await check({ ...files, time: "first.proof.time" }), RECORDED);
+  const [from, until] = [period.from, period.until].map((time) => new Date(time).toISOString().slice(11, 23));
+  assert.match(await fact("Period"), new RegExp(`^From .* ${from} UTC until .* ${until} UTC`));
+  const misfit = "no: The file with the date does not fit";
+  assert.equal(await check({ ...files, time: "second.proof.time" }), misfit);
+  assert.equal(await check({ receipt: "note.receipt", time: "first.proof.time" }), misfit);
+});
+
+test("on a web site, the page runs with any character set, and says what to do under the site's policy", async () => {
+  const written = quipu("receipt page --out site.html --genesis", GENESIS);
+  const headers = {
+    "/latin": { "Content-Type": "text/html; charset=iso-8859-1" },
+    "/own": { "Content-Security-Policy": written.content_security_policy },
+    "/strict": { "Content-Security-Policy": "default-src 'self'" },
+  };
+  const site = createServer(({ url }, response) => {
+    response.writeHead(200, { "Content-Type": "text/html", ...headers[url] }).end(readFileSync(path("site.html")));
+  });
+  await new Promise((resolve) => site.listen(0, "127.0.0.1", resolve));
+  const visitor = await browser.newPage();
+  try {
+    for (const url of Object.keys(headers)) {
+      await visitor.goto(`http://127.0.0.1:${site.address().port}${url}`);
+      assert.equal(await visitor.textContent("#network-id"), url === "/strict" ? "" : written.network, url);
+      assert.equal(await visitor.textContent("#sender b"), "Sender’s name");
+    }
+    const [download] = await Promise.all([visitor.waitForEvent("download"), visitor.click("#verdict a")]);
+    assert.match(download.suggestedFilename(), /\.html?$/);
+    assert.deepEqual(readFileSync(await download.path()), readFileSync(path("site.html")));
+  } finally {
+    await visitor.close();
+    site.close();
+    site.closeAllConnections();
   }
 });
 

@@ -46,6 +46,7 @@ mod deny;
 mod disk_space;
 mod engines;
 mod environment;
+mod evidence;
 mod explorer;
 mod export;
 mod gateway;

@@ -126,7 +126,7 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     assert_eq!(verdicts(&checks, "configuration"), ["wrong"], "{checks:?}");
 }
 
-/// The procedure of `docs/upgrading.md`, "Store formats", for a store that cannot be migrated.
+/// The procedure of `docs/fixtures.md`, "Store formats 1 and 2", for a store that cannot be migrated.
 #[test]
 fn a_state_is_carried_over_into_a_new_network() {
     let former = Network::up(1);

@@ -153,7 +153,7 @@ fn check_reads_by_time(network: &Network) {
     assert_eq!(values(&scan), ["one"]);
     let proven = network.ok(&format!("get timed --proof --at {}", time(second)));
     assert_eq!([&proven["value"], &proven["proof"]["height"]], [&read["value"], &read["height"]]);
-    assert_has(&text(&proven["warnings"][0]), "not that this was the last block");
+    assert_eq!(proven["proof"]["period"]["from"], block["time"]);
 
     let future = network.ok("get timed --at 2999-01-01");
     assert_eq!(future["value"], "four");

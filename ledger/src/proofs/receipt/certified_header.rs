@@ -155,6 +155,8 @@ pub struct VerifiedCertification {
     proven_blocks: Vec<BlockId>,
     /// The rule of the certified header's format.
     rule: QuorumRule,
+    /// The certified header's commitment to all earlier blocks.
+    chain_root: Hash,
 }
 
 /// The names of a signing node and its organisation.
@@ -209,12 +211,18 @@ impl Certification {
             in_force: voters.in_force(),
             proven_blocks: [voters.proven_blocks(), &[result.id, certified.id]].concat(),
             rule: QuorumRule::of(certified.header.version),
+            chain_root: certified.header.chain_root,
             recoveries: voters.into_recoveries(),
         })
     }
 }
 
 impl VerifiedCertification {
+    /// Like [`DecodedHeader::check_ancestor`], for the certified header.
+    pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptError> {
+        check_path(block, path, self.block, self.chain_root)
+    }
+
     /// Checks the verifier's additional requirements.
     ///
     /// # Errors
@@ -284,13 +292,18 @@ impl DecodedHeader {
     /// Checks that `path` leads from `block` to this header's `chain_root`. If `block` is this header's own block, the
     /// path must be empty.
     pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptError> {
-        let is_ancestor = if block.height == self.id.height {
-            path.is_empty() && block.hash == self.id.hash
-        } else {
-            let proof = InclusionProof { index: block.height.get(), count: self.id.height.get(), path: path.to_vec() };
-            let root = proof.root(rules::chain_leaf(&block.hash));
-            root.is_some_and(|root| merkle::bind(Context::ChainRoot, proof.count, root) == self.header.chain_root)
-        };
-        if is_ancestor { Ok(()) } else { Err(ReceiptError::NotBelow { height: block.height, above: self.id.height }) }
+        check_path(block, path, self.id, self.header.chain_root)
     }
+}
+
+/// Checks that `path` leads from `block` to `chain_root`, which is that of the block `above`.
+fn check_path(block: BlockId, path: &[Hash], above: BlockId, chain_root: Hash) -> Result<(), ReceiptError> {
+    let is_ancestor = if block.height == above.height {
+        path.is_empty() && block.hash == above.hash
+    } else {
+        let proof = InclusionProof { index: block.height.get(), count: above.height.get(), path: path.to_vec() };
+        let root = proof.root(rules::chain_leaf(&block.hash));
+        root.is_some_and(|root| merkle::bind(Context::ChainRoot, proof.count, root) == chain_root)
+    };
+    if is_ancestor { Ok(()) } else { Err(ReceiptError::NotBelow { height: block.height, above: above.height }) }
 }

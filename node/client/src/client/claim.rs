@@ -98,6 +98,7 @@ const fn consistency_of(body: &ExtendedRequestBody) -> Option<Consistency> {
         | ExtendedRequestBody::Links
         | ExtendedRequestBody::NextKey
         | ExtendedRequestBody::UseReserve
+        | ExtendedRequestBody::ProveTime { .. }
         | ExtendedRequestBody::HttpUrl => None,
     }
 }

@@ -9,6 +9,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Member;
+use quipu_ledger::operation::Namespace;
 
 use crate::backoff::Backoff;
 use crate::protocol::{
@@ -48,6 +49,28 @@ impl Client {
             Some(_) => Err(ReadError::Mismatch),
             None => Ok(None),
         }
+    }
+
+    /// Whether the current membership lists `namespace`. This reads neither that membership nor any key. `None` if the
+    /// nodes are of release 0.4 or earlier.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    #[doc(hidden)] // For the command line.
+    pub async fn lists_namespace(
+        &self,
+        namespace: &Namespace,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<Option<bool>, ReadError> {
+        let current = match self.shortcut(ExtendedRequestBody::MembershipSummary { consistency }, None, timeout).await?
+        {
+            Some(ExtendedResponseBody::MembershipSummary(summary)) => summary.block.height,
+            Some(_) => return Err(ReadError::Mismatch),
+            None => return Ok(None),
+        };
+        let listed = self.ever_listed(&[Listed::Namespace(namespace.clone())], current, timeout).await?;
+        Ok(Some(listed.into_values().any(|height| height >= current)))
     }
 
     /// Reads the records of the members with these `keys` from the membership block at `membership`. Returns `None` if

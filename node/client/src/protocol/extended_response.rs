@@ -72,6 +72,8 @@ pub enum ExtendedResponseBody {
     NextKey(Option<PublicKey>),
     /// Whether the node's disk is full, so that the request had an effect.
     UseReserve(bool),
+    /// The encoded proof.
+    TimeProof(ByteBuf),
 }
 
 /// What most commands need of the current membership, without its lists.

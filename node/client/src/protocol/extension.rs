@@ -34,7 +34,7 @@ pub const CLIENT_ALPN_4: &[u8] = b"quipu-client/4";
 /// [`ExtendedRequestBody::MembershipSummary`] to [`ExtendedRequestBody::HeightBefore`]. Each saves bytes or round trips, and a client gets the same answer from
 /// an older node by other requests.
 pub const CLIENT_ALPN_5: &[u8] = b"quipu-client/5";
-/// ALPN of client connections that also carry [`ExtendedRequestBody::NextKey`] and [`ExtendedRequestBody::UseReserve`].
+/// ALPN of client connections that also carry [`ExtendedRequestBody::NextKey`] to [`ExtendedRequestBody::ProveTime`].
 const CLIENT_ALPN_6: &[u8] = b"quipu-client/6";
 /// The ALPNs of all versions of the client protocol, newest first.
 #[doc(hidden)] // For nodes.
@@ -212,6 +212,13 @@ pub enum ExtendedRequestBody {
     /// Lets a node with a full disk take blocks for a few seconds, so that a member can be revoked. Only an organisation's
     /// administrator may send this. It needs `quipu-client/6`.
     UseReserve,
+    /// Requests the [`TimeProof`](quipu_ledger::time_proof::TimeProof) of a state proof. It needs `quipu-client/6`.
+    ProveTime {
+        /// The height of the state.
+        height: Height,
+        /// The height of the state proof's certified block, which must be greater.
+        certified: Height,
+    },
 }
 
 impl ExtendedRequestBody {
@@ -309,7 +316,9 @@ impl AnyRequestBody {
     pub(crate) const fn oldest_protocol(&self) -> Option<&'static [u8]> {
         let Self::Extended(body) = self else { return None };
         Some(match body {
-            ExtendedRequestBody::NextKey | ExtendedRequestBody::UseReserve => CLIENT_ALPN_6,
+            ExtendedRequestBody::NextKey | ExtendedRequestBody::UseReserve | ExtendedRequestBody::ProveTime { .. } => {
+                CLIENT_ALPN_6
+            }
             _ if body.is_shortcut() => CLIENT_ALPN_5,
             ExtendedRequestBody::TransactionIds(_) | ExtendedRequestBody::HttpUrl => CLIENT_ALPN_4,
             ExtendedRequestBody::StatementLines { .. } | ExtendedRequestBody::Values { .. } => CLIENT_ALPN_3,

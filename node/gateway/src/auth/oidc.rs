@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{AlgorithmFamily, Header, Validation, get_current_timestamp};
 use parking_lot::Mutex;
+use quipu_node::server::CurrentAccess;
 use serde_json::Value;
 
 use super::key_set::{KeyCache, KeySet, KeySource};
@@ -182,7 +183,11 @@ impl OidcVerifier {
         let mut callers = self.settings.callers.iter();
         match callers.find(|caller| caller.claims.iter().all(|required| satisfies(claims, required))) {
             Some(caller) => Ok(Identity { id, grant: caller.grant.clone() }),
-            None => Err(Problem::new(FORBIDDEN, format!("no entry of [[oidc.callers]] matches {id}"))),
+            None => {
+                // The token is valid, so the access log can say who was refused.
+                CurrentAccess::note(|line| line.set("caller", &id));
+                Err(Problem::new(FORBIDDEN, format!("no entry of [[oidc.callers]] matches {id}")))
+            }
         }
     }
 }

@@ -50,5 +50,10 @@ pub(super) async fn sender_proof(reader: Reader, id: TransactionId) -> Result<Re
     let proof = ledger.reader().sender_proof(&proven, &ledger.genesis.block(), None).await;
     let proof = proof.map_err(|error| unavailable(error.to_string()))?;
     let absent = || Problem::new(NOT_FOUND, "this receipt has no sender proof; the genesis may name its sender");
-    reader.memory.raw(proof.ok_or_else(absent)?.encode(), [])
+    let proof = proof.ok_or_else(absent)?;
+    if proof.state_proof().is_none() {
+        return reader.memory.raw(proof.encode(), []);
+    }
+    reader.visibility.caller.refuse_confined("get the state proof that names a sender whose edit is pruned")?;
+    reader.memory.raw_proof(proof.encode(), [])
 }

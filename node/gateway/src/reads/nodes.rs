@@ -24,7 +24,8 @@ const ELECTION_WAIT: Duration = Duration::from_secs(10);
 /// How often reads try the first node again, if the others' answers need a check.
 const RETURN_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RELAYED_HEADERS: [&str; 5] = ["content-type", "retry-after", "quipu-height", "quipu-version", "quipu-in-doubt"];
+const RELAYED_HEADERS: [&str; 6] =
+    ["content-type", "retry-after", "quipu-height", "quipu-version", "quipu-in-doubt", "quipu-discloses"];
 /// The header of an answer that rests on the word of a node that may be another organisation's.
 const WARNING_HEADER: &str = "quipu-warning";
 pub(super) const UNCONFIRMED: &str =

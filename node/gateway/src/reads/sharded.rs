@@ -129,7 +129,8 @@ pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryRes
             let PastShard { ledger, height, .. } =
                 Box::pin(shard_before(shards, key, end, Consistency::Linearizable)).await?;
             let proof = Box::pin(prove_on(&ledger, shards, key, height)).await.map_err(problem)?;
-            return memory.raw(proof.encode(), [("quipu-shard", ledger.name), ("quipu-height", height.to_string())]);
+            return memory
+                .raw_proof(proof.encode(), [("quipu-shard", ledger.name), ("quipu-height", height.to_string())]);
         }
     };
     let query = StateQuery::Key(StateKey::new(shards.namespace(), key));
@@ -138,7 +139,7 @@ pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryRes
         proven => proven.map_err(problem)?,
     };
     let (proof, ledger) = proven.ok_or_else(|| Problem::invalid("the key's shard did not serve it at that height"))?;
-    memory.raw(proof.encode(), [("quipu-shard", ledger.name)])
+    memory.raw_proof(proof.encode(), [("quipu-shard", ledger.name)])
 }
 
 /// The proof of `key` on a shard that served it at `height`. [`Shards::prove`] asks only the shard that serves it now.

@@ -103,6 +103,9 @@ impl ClientService {
             ExtendedRequestBody::HeightBefore { time, up_to } => {
                 self.height_before(time, up_to).await.unwrap_or_else(ResponseBody::Unavailable)
             }
+            ExtendedRequestBody::ProveTime { height, certified } => {
+                self.prove_time(height, certified).await.unwrap_or_else(ResponseBody::Unavailable)
+            }
             ExtendedRequestBody::MemberRecords { keys } => {
                 self.serve_read(Consistency::Linearizable, || self.encoded_member_records(&keys)).await
             }

@@ -1,10 +1,10 @@
-//! Handlers for receipts, membership proofs and state proofs. The ledger crate builds the proofs.
+//! Handlers for receipts, and for proofs of the membership, a state and its time. The ledger crate builds the proofs.
 //!
 //! Invariant: a proof is sent only if it fits into a response.
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Consistency, MEMBERSHIP_PROOF, ResponseBody};
+use quipu_client::protocol::{Consistency, ExtendedResponseBody, MEMBERSHIP_PROOF, ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Header;
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
@@ -55,6 +55,14 @@ impl ClientService {
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
         self.store.prove_state(query, Some(at), since, clamp_page_size(limit)).map(state_proof_response)
+    }
+
+    pub(super) async fn prove_time(&self, height: Height, certified: Height) -> Result<ResponseBody, Unavailable> {
+        self.catch_up_to(certified).await?;
+        Ok(match self.read_store(|| self.store.time_proof(height, certified))? {
+            Some(proof) => ExtendedResponseBody::TimeProof(proof.encode().into()).to_response(),
+            None => invalid("a time proof needs a later certified block, which this node has executed"),
+        })
     }
 
     /// Proves the first certified state that includes every block executed when the request arrived, and waits up to

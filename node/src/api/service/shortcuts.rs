@@ -31,7 +31,7 @@ impl ClientService {
     }
 
     /// Catches up if this node lacks the block at `height`, which the client has from a node that may be ahead.
-    async fn catch_up_to(&self, height: Height) -> Result<(), Unavailable> {
+    pub(super) async fn catch_up_to(&self, height: Height) -> Result<(), Unavailable> {
         if height > *self.status.watch_executed().borrow() {
             self.confirm_read(Consistency::Linearizable).await?;
         }

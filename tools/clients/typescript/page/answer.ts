@@ -54,3 +54,9 @@ export function timeText(ms: bigint): string {
   if (Number.isNaN(date.getTime())) return `${ms} ms after 1970`;
   return `${date.toLocaleString("en-GB", { dateStyle: "long", timeStyle: "medium", timeZone: "UTC" })} UTC`;
 }
+
+/** Like `timeText`, with the milliseconds. Rounding would move the end of a period past the block that ends it. */
+export function exactTime(ms: bigint): string {
+  const fraction = ms % 1000n;
+  return timeText(ms - fraction).replace(/ UTC$/, `.${String(fraction).padStart(3, "0")} UTC`);
+}

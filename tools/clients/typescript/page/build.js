@@ -18,6 +18,15 @@ const read = (path) => readFileSync(new URL(path, PACKAGE), "utf8");
 /** @param {string} text */
 const hashSource = (text) => `'sha256-${createHash("sha256").update(text).digest("base64")}'`;
 
+/**
+ * The page is ASCII, so that its hashes stay right if a web server declares another character set.
+ *
+ * @param {string} text
+ * @param {(hex: string) => string} escape Writes a UTF-16 code unit, given as four digits.
+ */
+const inAscii = (text, escape) =>
+  text.replace(/[\u0080-\uffff]/g, (unit) => escape(unit.charCodeAt(0).toString(16).padStart(4, "0")));
+
 /** The page's script, after the licence of each library in it. */
 function bundle() {
   const { outputFiles, metafile } = buildSync({
@@ -44,8 +53,8 @@ function bundle() {
 }
 
 export function build() {
-  const style = `\n${read("page/page.css")}`;
-  const script = bundle();
+  const style = inAscii(`\n${read("page/page.css")}`, (hex) => `\\00${hex}`);
+  const script = inAscii(bundle(), (hex) => `\\u${hex}`);
   const policy = [
     "default-src 'none'",
     `script-src ${hashSource(script)}`,
@@ -56,7 +65,8 @@ export function build() {
   ];
   /** @type {Record<string, string>} */
   const parts = { POLICY: policy.join("; "), STYLE: style, SCRIPT: script };
-  return read("page/page.html").replace(/@(POLICY|STYLE|SCRIPT)@/g, (_, name) => parts[name]);
+  const markup = inAscii(read("page/page.html"), (hex) => `&#x${hex};`);
+  return markup.replace(/@(POLICY|STYLE|SCRIPT)@/g, (_, name) => parts[name]);
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) writeFileSync(TEMPLATE, build());

@@ -6,12 +6,13 @@ import type { Genesis } from "../src/genesis.js";
 import { LONGEST_PROOF } from "../src/proof.js";
 import { type Proven, type SenderName, expectWholeReceipt, verifyReceipt } from "../src/receipt.js";
 import { verifySender } from "../src/sender.js";
+import { LONGEST_TIME_PROOF, TIME_PROOF_VERSION, verifyTime } from "../src/time-proof.js";
 import { type WitnessPolicy, verifyCosignatures } from "../src/witnesses.js";
 import { type Answer, type Fact, quoted, verdict, visible } from "./answer.js";
 import { describeState } from "./state.js";
 import { describeTransaction } from "./transaction.js";
 
-export const SLOTS = ["receipt", "document", "cosignatures", "sender"] as const;
+export const SLOTS = ["receipt", "document", "cosignatures", "sender", "time"] as const;
 export type Slot = (typeof SLOTS)[number];
 /** A state proof takes the place of the receipt. */
 export type Files = Partial<Record<Slot, File | undefined>>;
@@ -53,6 +54,11 @@ const REFUSALS = {
     "no",
     "The file with the sender’s name does not fit",
     "It is damaged, or belongs to another receipt. Choose the right one, or start again without it.",
+  ),
+  time: verdict(
+    "no",
+    "The file with the date does not fit",
+    "It is damaged, or belongs to another proof. Choose the right one, or start again without it.",
   ),
   witnesses: verdict(
     "no",
@@ -98,10 +104,12 @@ async function read(file: File): Promise<Uint8Array> {
 export async function slotOf(file: File): Promise<Slot> {
   if (/\.cosignatures$/i.test(file.name)) return "cosignatures";
   if (/\.sender$/i.test(file.name)) return "sender";
+  if (/\.time$/i.test(file.name)) return "time";
   if (/\.(receipt|proof)$/i.test(file.name)) return "receipt";
   try {
     const data = await read(file);
     if (file.size <= LONGEST_EVIDENCE && data[0] === SENDER_PROOF_VERSION) return "sender";
+    if (file.size <= LONGEST_TIME_PROOF && data[0] === TIME_PROOF_VERSION) return "time";
     if (file.size > LONGEST_EVIDENCE || !PROOF_VERSIONS.includes(data[0] ?? 0)) expectWholeReceipt(data);
     return "receipt";
   } catch (error) {
@@ -119,7 +127,7 @@ export async function check(trust: Trust, files: Files, hash: (file: File) => Pr
   const checked: Fact[] = [["Receipt file", quoted(files.receipt.name)]];
   let answer: Answer;
   try {
-    const evidence = await verifyEvidence(trust.genesis, files.receipt, files.sender);
+    const evidence = await verifyEvidence(trust.genesis, files.receipt, files);
     checked.push(...evidence.facts, ...certificationFacts(evidence));
     const cosigners = await verifyWitnesses(trust.witnesses, files.cosignatures, evidence);
     if (cosigners) checked.push(["Witnessed by", cosigners]);
@@ -152,16 +160,19 @@ function withoutWitnesses(answer: Answer): Answer {
   return verdict("open", "Now choose the witnesses’ signatures", missing, advice);
 }
 
-async function verifyEvidence(genesis: Genesis, file: File, sender: File | undefined): Promise<Evidence> {
+async function verifyEvidence(genesis: Genesis, file: File, { sender, time }: Files): Promise<Evidence> {
   const data = await read(file);
   if (PROOF_VERSIONS.includes(data[0] ?? 0)) {
     const state = attempt("invalid", () => verifyAnyProof(data, genesis));
     if (sender) throw new Refusal("sender", "a state proof has no sender");
+    const timeProof = time && (await read(time));
+    const period = timeProof ? attempt("time", () => verifyTime(timeProof, state)) : null;
     const facts: Fact[] = [["State", `After block ${state.height}`]];
-    return { ...state, facts, describe: (document) => describeState(state, document) };
+    return { ...state, facts, describe: (document) => describeState(state, document, period) };
   }
   attempt("unknown", () => expectWholeReceipt(data));
   const proven = attempt("invalid", () => verifyReceipt(data, genesis));
+  if (time) throw new Refusal("time", "only a state proof has a time proof");
   const senderProof = sender && (await read(sender));
   const name = senderProof ? attempt("sender", () => verifySender(senderProof, proven, genesis)) : proven.senderName;
   const facts: Fact[] = [

@@ -44,7 +44,7 @@ class Checker {
   }
 
   choose(files: Files): Promise<void> {
-    // The cosignatures and the sender proof belong to one receipt, and go with it.
+    // The cosignatures and the proofs of the sender and the time belong to one receipt, and go with it.
     const kept = files.receipt && this.#files.receipt ? { document: this.#files.document } : this.#files;
     return this.#check({ ...kept, ...files });
   }

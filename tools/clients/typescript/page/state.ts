@@ -2,24 +2,30 @@
 
 import type { ProvenAnswer } from "../src/any-proof.js";
 import type { Data } from "../src/responses.js";
-import { type Answer, type Fact, entryName, quoted, timeText, verdict } from "./answer.js";
+import type { ProvenPeriod } from "../src/time-proof.js";
+import { type Answer, type Fact, entryName, exactTime, quoted, timeText, verdict } from "./answer.js";
 import { contentFact, judgeDocument } from "./document.js";
 
 /** `document` is the fingerprint of the reader's document. */
-export function describeState(proven: ProvenAnswer, document: string | null): Answer {
+export function describeState(proven: ProvenAnswer, document: string | null, period: ProvenPeriod | null): Answer {
   const entries = entriesOf(proven);
   const values = entries.map(({ value }) => value);
   const [headline, question] = describeQuestion(proven, entries.length);
   const advice = "The proof is genuine. Check below what it is about. Things may have changed since.";
   const answer = judgeDocument("proof", values, document) ?? verdict("open", headline, advice);
-  const when =
-    proven.time === null
-      ? `An earlier moment, before ${timeText(proven.certified.header.time)}. The proof does not say how much earlier.`
-      : `${timeText(proven.time)}, by the network’s clock`;
   const { namespace } = proven;
   const listed = entries.map(({ key, value }): Fact[] => [["Entry", entryName(namespace, key)], contentFact(value)]);
-  answer.sections.push({ heading: "What the proof shows", groups: [[["As of", when], ...question], ...listed] });
+  const first = [whenFact(proven, period), ...question];
+  answer.sections.push({ heading: "What the proof shows", groups: [first, ...listed] });
   return answer;
+}
+
+function whenFact({ time, certified }: ProvenAnswer, period: ProvenPeriod | null): Fact {
+  const clock = "by the network’s clock";
+  if (period) return ["Period", `From ${exactTime(period.from)} until ${exactTime(period.until)}, ${clock}`];
+  if (time !== null) return ["As of", `${timeText(time)}, ${clock}`];
+  const advice = "For the date, ask for the file that ends in .time.";
+  return ["As of", `An earlier moment, before ${timeText(certified.header.time)}. ${advice}`];
 }
 
 function entriesOf(proven: ProvenAnswer): { key: Data; value: Data }[] {

@@ -8,7 +8,9 @@ import type { Proven } from "../src/receipt.js";
 import type { Instruction } from "../src/responses.js";
 import { Step } from "../src/steps.js";
 import { type Answer, type Fact, entryName, quoted, timeText, verdict, visible } from "./answer.js";
+import { describeAttestation } from "./attestation.js";
 import { contentFact, judgeDocument } from "./document.js";
+import { records } from "./spelling.js";
 
 /** A put or a delete, and the id of the network on which it takes effect. */
 interface Write {
@@ -50,6 +52,7 @@ export function describeTransaction(proven: Proven, document: string | null, sen
     const answer = verdict("no", "This receipt shows no completed record or payment", partial);
     return { ...answer, sections: [{ heading: "The step", groups: [facts] }] };
   }
+  if (operations.every(([kind]) => kind === "require")) return describeAttestation(proven, document, facts.slice(1));
 
   const here = toHex(network);
   const legs = step?.[0] === "decide" || step?.[0] === "finish" ? step[1].intent.legs : [];
@@ -60,7 +63,7 @@ export function describeTransaction(proven: Proven, document: string | null, sen
     return write.network === here ? facts : [...facts, ["Kept by network", write.network, "code"]];
   };
 
-  const match = writes.find(({ value }) => document !== null && value !== null && toData(value) === document);
+  const match = writes.find(({ value }) => document !== null && value !== null && records(value, document));
   const values = writes.flatMap(({ value }) => (value === null ? [] : [toData(value)]));
   const answer = judgeDocument("receipt", values, document) ?? judgeEntries(writes);
   if (match && writes.length > 1) {

@@ -779,6 +779,9 @@ export class Client {
   /**
    * Fetches the proof of a key's value or of its absence, for `verifyProof`. `maxAgeMs` is as in `receipt`. If `at` is
    * a time, the node chooses the height, and the proof does not show that it chose right.
+   *
+   * The proof also shows the next key, and unsalted hashes of other records. For an outsider, prefer the
+   * receipt of a transaction that only requires the value.
    */
   async proof(key: Data, options: Reading & { maxAgeMs?: number } = {}): Promise<Uint8Array> {
     const namespace = namespaceInUrl(options.namespace ?? "default");

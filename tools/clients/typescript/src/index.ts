@@ -60,3 +60,4 @@ export { type SubmitOptions, submitInstructions } from "./submit.js";
 export type { WatchOptions } from "./watch.js";
 export { type Cosigner, type WitnessPolicy, readWitnessPolicy, verifyCosignatures } from "./witnesses.js";
 export type { Period, When } from "./time.js";
+export { type ProvenPeriod, verifyTime } from "./time-proof.js";

@@ -132,7 +132,7 @@ export function isReplacedBy([kind, { namespace, key }]: Operation, put: Instruc
   return namespace === `${put.namespace}.balance` && same(key, allowanceKey(put.asset, put.action[1]));
 }
 
-function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
+export function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
   try {
     return decode(kind, data);
   } catch (error) {
@@ -142,7 +142,9 @@ function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
 }
 
 /** Returns a function that gives what the guards state about a put's asset, if the first two are present. */
-function guardedAssets(operations: Operation[]): (put: InstructionPut) => Guarded | null {
+export function guardedAssets(
+  operations: Operation[],
+): (put: Pick<InstructionPut, "namespace" | "asset">) => Guarded | null {
   const required = operations.flatMap(([kind, operation]) =>
     kind === "require" && operation.condition[0] === "value" ? [{ ...operation, value: operation.condition[1] }] : [],
   );

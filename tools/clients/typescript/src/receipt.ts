@@ -217,7 +217,7 @@ function signers({ signatures }: Certified, electorate: Voting): Voter[] {
 }
 
 /** The path leads from this block to the `chain_root` of the header above; it is empty where both are one block. */
-function expectBelow({ header, hash: blockHash }: Named, path: Uint8Array[], above: Named): void {
+export function expectBelow({ header, hash: blockHash }: Named, path: Uint8Array[], above: Named): void {
   const [height, top] = [header.height, above.header.height];
   const leads = () => {
     const root = climb(hash("chain leaf", blockHash), height, top, path);

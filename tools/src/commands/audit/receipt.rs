@@ -1,5 +1,7 @@
 //! The `receipt` subcommands, and the text and JSON forms of a verified receipt. Only proven data is printed.
 
+pub(crate) mod attest;
+mod document;
 mod get;
 mod origin;
 mod page;
@@ -78,6 +80,7 @@ fn proven_json(proven: &VerifiedReceipt, origin: &Origin) -> Value {
         "sender": body.sender.to_string(),
         "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
+        "attested": attest::view(proven),
     });
     let json = instructions::add_to(json, &body.operations, Some(proven.outcome), None);
     let json = intents::add_step(json, &body.operations, Some(proven.outcome));
@@ -109,7 +112,7 @@ fn proven_text(proven: &VerifiedReceipt, origin: &Origin) -> String {
             format!("proven        {claim}\nsender        {sender}{lines}")
         }
         None => {
-            let words = instructions::lines(&body.operations, Some(proven.outcome));
+            let words = instructions::lines(&body.operations, Some(proven.outcome)) + &attest::lines(proven);
             format!("proven        {claim}{words}\nsender        {sender}")
         }
     };

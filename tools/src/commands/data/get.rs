@@ -2,6 +2,8 @@
 
 mod namespace;
 
+use std::path::PathBuf;
+
 use clap::Args;
 use quipu_client::ReadError;
 use quipu_client::linked::{Ledger, LinkedError, Shards};
@@ -18,10 +20,11 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::audit::proof::{ProofArgs, ProvenRead};
+use crate::commands::audit::receipt::attest::{Attest, Attested};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
-use crate::rpc::at::{At, resolve_at, shards_before, warn_of_unproven_time, with_height};
+use crate::rpc::at::{At, resolve_at, shards_before, with_height};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::shards::{Routed, route_read, run_with_ledgers, with_shard};
 use crate::session::Session;
@@ -39,6 +42,10 @@ pub(crate) struct Get {
     /// Print only the value's bytes, without a trailing newline.
     #[arg(long)]
     raw: bool,
+    /// Save a receipt that proves the value or its absence to an outsider, and shows nothing else. This sends a
+    /// transaction that only requires it. Check the file with `quipu receipt verify --applied`.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["proof", "at"])]
+    receipt: Option<PathBuf>,
     #[command(flatten)]
     proving: ProofArgs,
     #[command(flatten)]
@@ -51,6 +58,7 @@ struct Found {
     /// The height of the state that was read.
     height: Height,
     proven: Option<ProvenRead>,
+    attested: Option<Attested>,
     holder: LockHolder,
     shard: Option<String>,
 }
@@ -64,17 +72,21 @@ impl Get {
         let found = run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
             let has_time = self.at.is_some_and(At::is_time);
             let ordinary = self.find(&session, &key, output);
-            let found = match route_read(ledgers, namespace, consistency, has_time, ordinary).await? {
-                Routed::Ordinary(found) => found,
-                Routed::Sharded(shards) => self.find_on_shard(&shards, global, &key, output).await?,
+            let (mut found, shards) = match route_read(ledgers, namespace, consistency, has_time, ordinary).await? {
+                Routed::Ordinary(found) => (found, None),
+                Routed::Sharded(shards) => (self.find_on_shard(&shards, global, &key, output).await?, Some(shards)),
             };
-            found.proven.iter().try_for_each(ProvenRead::save)?;
-            if found.proven.is_some() {
-                warn_of_unproven_time(self.at, found.height, output);
-            }
+            found.proven.iter_mut().try_for_each(|proven| proven.save(output))?;
             if found.entry.is_none() && found.shard.is_none() {
                 let checked = self.reading.require_namespace(&session, self.at.map(|_| found.height)).await;
                 checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
+            }
+            if let Some(file) = &self.receipt {
+                let attest = Attest { session: &session, shards: shards.as_deref(), namespace, key: &key, guards: &[] };
+                let attested = Box::pin(attest.save(file, global, output)).await?;
+                found.entry.clone_from(&attested.entry);
+                found.height = attested.height();
+                found.attested = Some(attested);
             }
             Ok(found)
         })?;
@@ -87,7 +99,10 @@ impl Get {
             let json = with_height(json, self.at, Some(found.height));
             found.holder.add_to(with_shard(json, found.shard.as_deref()))
         };
-        let print_notes = || found.proven.iter().for_each(|proven| output.note(proven.note()));
+        let print_notes = || {
+            found.proven.iter().for_each(|proven| output.note(proven.note()));
+            found.attested.iter().for_each(|attested| output.note(attested.note()));
+        };
         found.holder.warn(output, "the key");
         let Some(entry) = &found.entry else {
             print_notes();
@@ -116,6 +131,10 @@ impl Get {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
             };
+            let json = match &found.attested {
+                Some(attested) => with_fields(json, [("receipt", to_json(attested.view()))]),
+                None => json,
+            };
             output.data(&complete(json), display::escape_multiline(&entry.value))?;
         }
         print_notes();
@@ -135,14 +154,14 @@ impl Get {
                 return Ok::<_, CliError>((entry, height, None));
             }
             let query = StateQuery::Key(state_key.clone());
-            let proven = self.proving.fetch_proof(session, &self.reading, &query, at, 1).await?;
+            let proven = self.proving.at(self.at).fetch_proof(session, &self.reading, &query, at, 1).await?;
             let entry = proven.state.entries.first().cloned().map(Entry::from);
             Ok((entry, proven.state.height, Some(proven)))
         };
         let timeout = session.read_timeout();
         let holder = async { Ok(LockHolder::read(&session.client, &state_key, at, consistency, timeout).await) };
         let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
-        Ok(Found { entry, height, proven, holder, shard: None })
+        Ok(Found { entry, height, proven, attested: None, holder, shard: None })
     }
 
     /// Reads the key and its lock on its shard.
@@ -160,7 +179,8 @@ impl Get {
         if self.proving.proof {
             let query = StateQuery::Key(StateKey::new(namespace, key));
             let past = self.at.map(|_| (&ledger, height));
-            let fetched = self.proving.fetch_shard_proof(shards, global, consistency, &query, past, 1).await?;
+            let fetched =
+                self.proving.at(self.at).fetch_shard_proof(shards, global, consistency, &query, past, 1).await?;
             let read = proven.insert(fetched);
             entry = read.state.entries.first().cloned().map(Entry::from);
             height = read.state.height;
@@ -171,6 +191,7 @@ impl Get {
             entry,
             height,
             proven,
+            attested: None,
             holder: LockHolder::read(&ledger.client, &stored, Some(height), consistency, ledger.timeout).await,
             shard: Some(ledger.name),
         })

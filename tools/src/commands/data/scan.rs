@@ -19,7 +19,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
-use crate::rpc::at::{At, resolve_at, warn_of_unproven_time};
+use crate::rpc::at::{At, resolve_at};
 use crate::rpc::shards::{Routed, route_read, run_with_ledgers, with_shard};
 use crate::session::Session;
 
@@ -100,14 +100,11 @@ impl Scan {
             let ordinary = self.fetch_page(&session, &range, after.clone(), output);
             let consistency = self.reading.consistency.into();
             let has_time = self.at.is_some_and(At::is_time);
-            let page = match route_read(ledgers, &range.namespace, consistency, has_time, ordinary).await? {
+            let mut page = match route_read(ledgers, &range.namespace, consistency, has_time, ordinary).await? {
                 Routed::Ordinary(page) => page,
                 Routed::Sharded(shards) => self.fetch_from_shards(&shards, global, &range, after, output).await?,
             };
-            page.proven.iter().try_for_each(ProvenRead::save)?;
-            if let Some(proven) = &page.proven {
-                warn_of_unproven_time(self.at, proven.state.height, output);
-            }
+            page.proven.iter_mut().try_for_each(|proven| proven.save(output))?;
             if page.entries.is_empty() {
                 let checked = self.reading.require_namespace(&session, self.at.and(page.height)).await;
                 checked.inspect_err(|_| page.proven.iter().for_each(|proven| output.note(proven.note())))?;
@@ -205,7 +202,7 @@ impl Scan {
             return self.read(session, range, after, at).await;
         }
         let query = self.query(range, after);
-        let proven = self.proving.fetch_proof(session, &self.reading, &query, at, self.limit).await?;
+        let proven = self.proving.at(self.at).fetch_proof(session, &self.reading, &query, at, self.limit).await?;
         Ok(ScanPage::proven(range, proven))
     }
 

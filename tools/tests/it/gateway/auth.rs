@@ -127,7 +127,7 @@ fn a_real_provider_is_trusted_over_tls_and_may_change_its_key() {
     );
     network.write("sso.toml", config);
     // The gateway starts before the provider does.
-    let mut command = network.plain(&words("gateway --config sso.toml"));
+    let mut command = network.plain(&words("gateway --config sso.toml --access-log access.log"));
     command.env("SSL_CERT_FILE", "tls.crt");
     let gateway = Gateway::spawn(command, &network.path("gw"));
 
@@ -148,6 +148,7 @@ fn a_real_provider_is_trusted_over_tls_and_may_change_its_key() {
     let first = put(&gateway, &old, "default").expect(200);
     put(&gateway, &old, "other").expect(403);
     put(&gateway, &login("stranger", "urn:gateway"), "default").expect(403);
+    assert!(network.read_text("access.log").lines().last().unwrap().contains("#stranger"), "the refused user is named");
     put(&gateway, &login("shop", "urn:other"), "default").expect(401);
 
     let mut distrustful = Gateway::start(network.dir(), &network.path("gw2"), &["--config", "sso.toml"]);

@@ -169,6 +169,9 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
 ///
 /// The proof shows the key's value, or that the key had none. Anyone with the genesis file can verify it offline with
 /// `quipu proof verify`. It proves the state at a height. If `at` is a time, only this node vouches for that height.
+///
+/// The proof also shows the next key, and unsalted hashes of other records, from which a short value can be
+/// guessed. The receipt of a transaction that only requires the value, or its absence, shows nothing else.
 #[utoipa::path(
     get,
     path = "/v1/proof/{namespace}/{key}",
@@ -206,8 +209,8 @@ pub(in crate::api::http) async fn proof(api: Api, memory: MemoryReservation, mut
     };
     match response {
         ResponseBody::StateProof { proof } => match at {
-            Some(height) => memory.raw(proof.into_vec(), [("quipu-height", height.to_string())]),
-            None => memory.raw(proof.into_vec(), []),
+            Some(height) => memory.raw_proof(proof.into_vec(), [("quipu-height", height.to_string())]),
+            None => memory.raw_proof(proof.into_vec(), []),
         },
         ResponseBody::NotCertified => {
             Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").with_retry_after(100))

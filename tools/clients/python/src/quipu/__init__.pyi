@@ -151,6 +151,7 @@ def verify_proof(
     max_age: float | None = None,
     trust: _Trust | None = None,
 ) -> ProvenValue: ...
+def verify_time(time_proof: _Bytes, proof: _Bytes, genesis: _Path, trust: _Trust | None = None) -> tuple[int, int]: ...
 def verify_scan_proof(
     proof: _Bytes,
     genesis: _Path,

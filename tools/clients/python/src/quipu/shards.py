@@ -129,7 +129,7 @@ class Shards:
 
     def proof(self, key: Data, *, at: int | str | date | None = None, max_age: float | None = None) -> ShardProof:
         """Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is as in
-        `get`, and `max_age` as in `Client.proof`."""
+        `get`, and `max_age` as in `Client.proof`, which also says what else a proof shows."""
         if at is not None and quipu._is_time(at):
             shard, height = shard_at(self._routes, self.namespace, bucket_of(key), at)
             return ShardProof(shard, fetch_shard_proof(shard, shard.client, key, self.namespace, height, max_age))

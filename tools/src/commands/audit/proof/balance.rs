@@ -18,6 +18,7 @@ use quipu_ledger::state::StateKey;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::disclosure::Disclosure;
 use super::{ProofArgs, ProvenRead};
 use crate::error::CliError;
 use crate::rpc::certification::verification_error;
@@ -47,7 +48,8 @@ pub(crate) struct ProvenBalance {
 }
 
 impl ProofArgs {
-    /// Fetches, verifies and saves the proof of an account's balance after the block `at`, or of the latest one.
+    /// Fetches and verifies the proof of an account's balance after the block `at`, or of the latest one. The caller
+    /// must save it.
     pub(crate) async fn fetch_balance(
         &self,
         session: &Session,
@@ -76,9 +78,8 @@ impl ProofArgs {
             definition: definition.1,
             balance: balance.1,
         };
-        let read = self.unsaved(balance.0, codec::encode(&proof));
-        read.save()?;
-        Ok((proven, read))
+        let disclosure = Disclosure::of(&[&proof.policy, &proof.definition, &proof.balance]);
+        Ok((proven, self.complete(session, balance.0, codec::encode(&proof), disclosure).await))
     }
 }
 
@@ -106,6 +107,13 @@ pub(super) fn verify(
     ProvenBalance::combine(&policy, &definition, &balance).ok_or_else(|| {
         invalid("it does not show an account of a defined asset in a namespace with the policy `assets`")
     })
+}
+
+/// An account in JSON. Without a membership, a bare name is a member.
+pub(in crate::commands::audit) fn account_text(account: &Account) -> String {
+    let prefix = if matches!(account.owner, Owner::Member(_)) { "" } else { "organisation:" };
+    let label = account.label.as_ref().map(|label| format!("/{}", label.as_str()));
+    format!("{prefix}{}{}", account.owner.name().as_str(), label.unwrap_or_default())
 }
 
 fn record_key(namespace: &Namespace, key: &RecordKey) -> Option<StateKey> {
@@ -166,19 +174,13 @@ impl ProvenBalance {
 
     pub(super) fn json(&self) -> Value {
         let (available, held) = self.amounts().map(|[available, held]| (available, held)).unzip();
-        // Without a membership, a bare name is a member.
-        let text = |account: &Account| {
-            let prefix = if matches!(account.owner, Owner::Member(_)) { "" } else { "organisation:" };
-            let label = account.label.as_ref().map(|label| format!("/{}", label.as_str()));
-            format!("{prefix}{}{}", account.owner.name().as_str(), label.unwrap_or_default())
-        };
         json!({
             "namespace": self.namespace.as_str(),
             "asset": self.asset.as_str(),
-            "account": text(&self.account),
-            "first_issuer": text(&self.definition.issuer),
+            "account": account_text(&self.account),
+            "first_issuer": account_text(&self.definition.issuer),
             // The released name of `first_issuer`. The proof does not show a take-over.
-            "issuer": text(&self.definition.issuer),
+            "issuer": account_text(&self.definition.issuer),
             "decimals": self.definition.decimals.places().to_string(),
             "available": available,
             "held": held,

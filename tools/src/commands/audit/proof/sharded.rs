@@ -9,6 +9,7 @@ use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardProofError, stored_key};
 use quipu_ledger::state::StateKey;
 
+use super::disclosure::Disclosure;
 use super::{ProofArgs, ProvenRead, false_proof, not_a_proof};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
@@ -43,7 +44,11 @@ impl ProofArgs {
                 keys: StateProof::decode(&keys)?,
             };
             match proof.verify(&session.genesis.block(), &verify_policy(self.trust, None)) {
-                Ok(state) => Ok(Some(ProvenRead { shard: Some(ledger), ..self.unsaved(state, proof.encode()) })),
+                Ok(state) => {
+                    let disclosure = Disclosure::of(&[&proof.ownership, &proof.keys]);
+                    let read = self.complete(&session, state, proof.encode(), disclosure).await;
+                    Ok(Some(ProvenRead { shard: Some(ledger), ..read }))
+                }
                 Err(ShardProofError::NotServed) => Ok(None),
                 Err(error) => Err(rejection("the node's response", error)),
             }

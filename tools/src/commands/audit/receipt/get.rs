@@ -101,9 +101,7 @@ impl Get {
         let mut sender_proof = None;
         if !is_kept {
             atomic_file::write(&path, &bytes)?;
-            // Nothing can be written beside a device such as /dev/stdout.
-            let is_stream = ["/dev/fd", "/dev/stdout", "/dev/stderr", "/proc"].iter().any(|it| path.starts_with(it));
-            if path.is_file() && !is_stream {
+            if atomic_file::allows_side_file(&path) {
                 match origin.save(&proven, &path) {
                     Ok(file) => sender_proof = file,
                     Err(error) if self.with_sender_proof => return Err(error),
@@ -124,6 +122,7 @@ impl Get {
         let shard = shard.as_ref().map(certification::shard_line).unwrap_or_default();
         let mut text = format!("receipt       {file}, {length} bytes{shard}\n{}", proven_text(&proven, &origin));
         if let Some(file) = &sender_proof {
+            output.warn_all(origin.disclosure.as_ref().map(|shown| shown.warning(&file.display().to_string())));
             text += &format!("\nsender proof  {}", origin.proof_text(file));
             json = with_fields(json, [("sender_proof", json!(file.display().to_string()))]);
         }
@@ -187,7 +186,7 @@ impl Get {
 }
 
 /// Verifies a receipt that a node has sent, and that it is the receipt of transaction `id`.
-fn verify(
+pub(super) fn verify(
     bytes: Vec<u8>,
     id: TransactionId,
     genesis: &Block,

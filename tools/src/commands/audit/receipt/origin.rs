@@ -14,6 +14,7 @@ use quipu_ledger::sender::{NameSource, SenderName, SenderProof};
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::commands::audit::proof::disclosure::Disclosure;
 use crate::error::CliError;
 use crate::input;
 use crate::output::atomic_file;
@@ -41,6 +42,8 @@ pub(super) struct Origin {
     name: Option<SenderName>,
     /// The proof of `name`, if it was fetched.
     fetched: Option<SenderProof>,
+    /// What else the saved sender proof shows, if it has a state proof.
+    pub(super) disclosure: Option<Disclosure>,
 }
 
 #[derive(Serialize)]
@@ -56,7 +59,7 @@ impl Origin {
     /// What the genesis alone says. `genesis` and `trust` are those that `proven` was verified with.
     pub(super) fn new(proven: &VerifiedReceipt, genesis: &Genesis, trust: Option<(Height, Hash)>) -> Self {
         let name = SenderName::from_genesis(proven, &genesis.block());
-        Self { genesis: genesis.clone(), trust, name, fetched: None }
+        Self { genesis: genesis.clone(), trust, name, fetched: None, disclosure: None }
     }
 
     /// Takes the name from the sender proof in `file`.
@@ -105,7 +108,12 @@ impl Origin {
     pub(super) fn save(&mut self, proven: &VerifiedReceipt, receipt: &Path) -> Result<Option<PathBuf>, CliError> {
         let file = sender_proof_of(receipt);
         let old = old_proof(&file);
-        if let Some(proof) = &self.fetched {
+        let verified = old.as_ref().and_then(|old| old.verify(proven, &self.genesis.block(), self.trust).ok());
+        // An old file may be the only copy of an edit that the nodes have pruned. That discloses less than its record.
+        let fetched = self.fetched.as_ref().filter(|proof| verified.is_none() || proof.state_proof().is_none());
+        let state_proof = fetched.or(old.as_ref().filter(|_| verified.is_some())).and_then(SenderProof::state_proof);
+        self.disclosure = state_proof.map(|proof| Disclosure::of(&[&proof]));
+        if let Some(proof) = fetched {
             if old.is_none() && file.exists() {
                 let text = format!("{}: is not a sender proof, and will not be replaced", input::name(&file));
                 return Err(CliError::general("exists", text));
@@ -113,11 +121,12 @@ impl Origin {
             atomic_file::write(&file, &proof.encode())?;
             return Ok(Some(file));
         }
-        let Some(old) = old else { return Ok(None) };
-        // It may still fit, and be the only copy of an edit that the nodes have pruned.
-        if let Ok(name) = old.verify(proven, &self.genesis.block(), self.trust) {
-            self.name = Some(name);
+        if verified.is_some() {
+            self.name = verified;
             return Ok(Some(file));
+        }
+        if old.is_none() {
+            return Ok(None);
         }
         std::fs::remove_file(&file).map_err(|error| CliError::file(&file, "remove", &error))?;
         Ok(None)
@@ -141,8 +150,11 @@ impl Origin {
 
     /// The words for the line `sender proof`, which say what the file discloses.
     pub(super) fn proof_text(&self, file: &Path) -> String {
-        let is_edit = self.name.as_ref().is_some_and(|name| name.source == NameSource::Edit);
-        let shows = if is_edit { "the edit that gave the key" } else { "all members, organisations and nodes" };
+        let shows = match self.name.as_ref().map(|name| name.source) {
+            Some(NameSource::Edit) if self.disclosure.is_some() => "the record of the edit that gave the key",
+            Some(NameSource::Edit) => "the edit that gave the key",
+            _ => "all members, organisations and nodes",
+        };
         format!("{}; keep it beside the receipt to prove the name. It shows {shows}", input::name(file))
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Page {
 struct PageView {
     file: String,
     network: String,
+    /// What a site that sends this header must send with the page.
+    content_security_policy: &'static str,
 }
 
 impl Page {
@@ -53,10 +55,24 @@ impl Page {
         // Both files are formatted anew, so that their authors' comments are not published.
         let witnesses = policy.as_ref().map(witness_policy::to_toml).unwrap_or_default();
         atomic_file::write(&self.out, fill(&document.to_toml(), &witnesses).as_bytes())?;
-        let view = PageView { file: input::name(&self.out), network: network.to_string() };
-        let text = format!("page          {}\nnetwork       {}", view.file, view.network);
+        let view = PageView {
+            file: input::name(&self.out),
+            network: network.to_string(),
+            content_security_policy: content_security_policy(),
+        };
+        let text = format!(
+            "page          {}\nnetwork       {}\n\
+             web server    if it sends a Content-Security-Policy, give this file: {}",
+            view.file, view.network, view.content_security_policy
+        );
         output.done(&to_json(&view), text, format!("the page was written to {}", view.file))
     }
+}
+
+/// The page's own policy. A browser enforces a site's policy too, which would block the page's script.
+fn content_security_policy() -> &'static str {
+    let rest = TEMPLATE.split_once(r#"http-equiv="Content-Security-Policy" content=""#).map(|(_, rest)| rest);
+    rest.and_then(|rest| rest.split_once('"')).expect("the template has a policy").0
 }
 
 /// The page with both texts in hex, in which no character means anything to HTML.

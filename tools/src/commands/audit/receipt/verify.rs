@@ -3,21 +3,22 @@
 //! The command succeeds only if every requirement is proven. The local clock is used only for `--max-age`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_genesis::Genesis;
 use quipu_ledger::intent::{Decision, Intent, IntentId};
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::receipt::{Receipt, VerifiedReceipt};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::step::Step;
 use serde_json::json;
 
+use super::document::{Document, is_any_digest};
 use super::origin::{Origin, sender_proof_of};
-use super::{proven_json, proven_text};
+use super::{attest, proven_json, proven_text};
 use crate::commands::audit::witness::{Witnessed, cosignatures_of};
 use crate::error::CliError;
 use crate::input;
@@ -44,8 +45,8 @@ pub(crate) struct Verify {
     /// Require that the receipt is for this transaction. Exits with 3 if it is for another one.
     #[arg(long, value_name = "ID")]
     id: Option<Hash>,
-    /// Require that the transaction took effect and stored the hash of this file, as `tx put --hash-file` does. Exits
-    /// with 3 otherwise. `-` is standard input.
+    /// Require that the transaction took effect and stored this file, or its SHA-256 digest as `tx put --hash-file`
+    /// or another usual tool spells it. Exits with 3 otherwise. `-` is standard input.
     #[arg(long = "file", value_name = "FILE")]
     document: Option<PathBuf>,
     /// Require that enough witnesses of this policy have cosigned the receipt's certified block. Exits with 3 otherwise.
@@ -77,6 +78,7 @@ impl Verify {
         if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
             output.warn("the step was applied, but it does not commit the intent; --committed requires that");
         }
+        output.warn_all(attest::warning(&proven, self.offline.is_directory()));
         let beside = sender_proof_of(&self.offline.file);
         if let Some(file) = &self.sender_proof {
             origin.read(&proven, file)?;
@@ -99,12 +101,14 @@ impl Verify {
         match &self.document {
             None => output.data(&json, text),
             Some(path) => {
-                let (hash, namespace, key) = find_hash(&proven, committed, path)?;
+                let document = Document::new(input::hash(path)?);
                 let name = input::name(path);
-                let matched = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
+                let (namespace, key, value) = find_document(&proven, committed, &document, &name)?;
+                let matched =
+                    json!({"file": name, "hash": document.hash, "namespace": namespace, "key": bytes_json(key)});
                 let key = describe::quoted(key);
-                let text =
-                    format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
+                let stored = if document.is_digest(value) { "has the hash" } else { "is the value" };
+                let text = format!("{text}\nfile          {name} {stored} that is stored under {key} in {namespace}");
                 output.data(&with_fields(json, [("matched", matched)]), text)
             }
         }
@@ -172,14 +176,14 @@ fn committed_intent<'s>(step: &'s Step, proven: &VerifiedReceipt) -> Option<&'s 
     step.intent().filter(|_| is_commit && !is_unsigned)
 }
 
-/// Returns the hash of the file, and the namespace and key under which the transaction stored it. Only the last write
-/// of each key counts: a value that the same transaction overwrote or deleted was never in the state.
-fn find_hash<'p>(
+/// Returns the namespace, the key and the value with which the transaction has recorded the file `name`. Only the last
+/// write of each key counts: a value that the same transaction overwrote or deleted was never in the state.
+fn find_document<'p>(
     proven: &'p VerifiedReceipt,
     committed: Option<&'p Intent>,
-    path: &Path,
-) -> Result<(String, &'p Namespace, &'p [u8]), CliError> {
-    let hash = input::hash(path)?;
+    document: &Document,
+    name: &str,
+) -> Result<(&'p Namespace, &'p [u8], &'p [u8]), CliError> {
     let body = proven.transaction.body();
     let legs = committed.iter().flat_map(|intent| &intent.legs);
     let writes = [(body.network, &body.operations)]
@@ -189,15 +193,44 @@ fn find_hash<'p>(
         .filter(|(_, operation)| operation.writes());
     let last_writes: BTreeMap<_, _> =
         writes.map(|(network, write)| ((write.namespace(), write.key(), network), write)).collect();
-    let stores_hash = |write: &Operation| matches!(write, Operation::Put { value, .. } if value == hash.as_bytes());
-    match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
-        Some(((namespace, key, _), _)) => Ok((hash, namespace, key)),
-        None => {
-            let name = input::name(path);
-            let id = proven.transaction.id();
-            let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
-            Err(CliError::verification("another_file", text)
-                .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))
-        }
+    let puts = last_writes.into_values().filter_map(|write| match write {
+        Operation::Put { namespace, key, value } => Some((namespace, key.as_slice(), value.as_slice())),
+        _ => None,
+    });
+    let puts = Vec::from_iter(puts);
+    if let Some(found) = puts.iter().find(|(.., value)| document.is_digest(value) || document.is_content(value)) {
+        return Ok(*found);
     }
+    let id = proven.transaction.id();
+    let hash = &document.hash;
+    if let Some((namespace, key, _)) = puts.iter().find(|(.., value)| document.is_mentioned_in(value)) {
+        let key = describe::quoted(key);
+        let text =
+            format!("{name}: transaction {id} stored its hash only as a part of the value of {key} in {namespace}");
+        return Err(CliError::verification("another_file", text)
+            .hint("the file is unchanged; omit --file to read what that value says about it"));
+    }
+    let required = body.operations.iter().filter_map(|operation| match operation {
+        Operation::Require { namespace, key, condition: Condition::Value(value) } => {
+            Some((namespace, key.as_slice(), value.as_slice()))
+        }
+        _ => None,
+    });
+    if let Some((namespace, key, _)) =
+        required.clone().find(|(.., value)| document.is_digest(value) || document.is_content(value))
+    {
+        let key = describe::quoted(key);
+        let text =
+            format!("{name}: transaction {id} required that {key} in {namespace} records it, but did not store it");
+        return Err(CliError::verification("another_file", text)
+            .hint("the file is unchanged; omit --file to see when that held, or get the receipt of the write"));
+    }
+    let hint = if puts.iter().copied().chain(required).any(|(.., value)| is_any_digest(value)) {
+        "the file was changed, or the receipt is for another file; omit --file to see what it proves"
+    } else {
+        "no value is this file or a SHA-256 digest in hex, so the receipt is for other content, or records it in \
+         another way, such as by another hash; omit --file to see what it proves"
+    };
+    let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
+    Err(CliError::verification("another_file", text).hint(hint))
 }

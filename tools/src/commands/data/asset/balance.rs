@@ -1,12 +1,14 @@
 //! `asset balance`: the balance of an account, now or earlier, optionally with a proof.
 
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use quipu_client::plan::AssetContext;
 use quipu_client::plan::text::read_name;
 use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_client::{ReadError, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_ledger::asset::{Account, AccountStatus, Allowance, Decimals, RecordKey};
+use quipu_ledger::asset::{self, Account, AccountStatus, Allowance, AssetDefinition, Balance, Decimals, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
@@ -18,10 +20,11 @@ use serde_json::Value;
 use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::commands::audit::proof::ProofArgs;
+use crate::commands::audit::receipt::attest::{Attest, Attested};
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{read_time, time_text, with_fields, without};
-use crate::rpc::at::{At, resolve_at, warn_of_unproven_time};
+use crate::output::format::{read_time, time_text, to_json, with_fields, without};
+use crate::rpc::at::{At, resolve_at};
 use crate::rpc::locks::LockHolder;
 use crate::session::Session;
 
@@ -36,6 +39,10 @@ pub(crate) struct ShowBalance {
     /// at midnight UTC.
     #[arg(long, value_name = "TIME", value_parser = read_time, conflicts_with = "at")]
     at_time: Option<TimeMs>,
+    /// Save a receipt that proves the present balance to an outsider, and shows nothing else. This sends a
+    /// transaction that only requires it. Check the file with `quipu receipt verify --applied`.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["proof", "at", "at_time"])]
+    receipt: Option<PathBuf>,
     #[command(flatten)]
     proving: ProofArgs,
     #[command(flatten)]
@@ -44,10 +51,16 @@ pub(crate) struct ShowBalance {
 
 impl ShowBalance {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.reading.run(global, async |session, context| self.show(session, context, output).await)
+        self.reading.run(global, async |session, context| self.show(session, context, global, output).await)
     }
 
-    async fn show(&self, session: &Session, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
+    async fn show(
+        &self,
+        session: &Session,
+        context: &mut AssetContext,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(), CliError> {
         let namespace = &self.reading.namespace;
         let asset = &self.asset;
         let when = self.at_time.map(At::Before).or(self.reading.at);
@@ -66,12 +79,17 @@ impl ShowBalance {
         let decimals = definition.decimals;
         holder.warn(output, "the account");
         let (found, proof) = if self.proving.proof {
-            let fetched = self.proving.fetch_balance(session, namespace, asset, &account, at);
-            let (proven, read) = fetched.await?;
-            output.note(proven.text() + &read.file_line());
-            warn_of_unproven_time(when, read.state.height, output);
+            let (proven, mut read) =
+                self.proving.at(when).fetch_balance(session, namespace, asset, &account, at).await?;
+            read.save(output)?;
+            output.note(proven.text() + &read.further_lines());
             let found = |balance| (balance, proven.definition.decimals, read.state.height);
-            (proven.balance.map(found), Some(read.json()))
+            (proven.balance.map(found), Some(("proof", read.json())))
+        } else if let Some(file) = &self.receipt {
+            let attested = Box::pin(self.attest(session, &record, &definition, file, global, output)).await?;
+            output.note(attested.note());
+            let balance = attested.entry.as_ref().map(|entry| asset::decode::<Balance>(&entry.value)).transpose()?;
+            (balance.map(|balance| (balance, decimals, attested.height())), Some(("receipt", to_json(attested.view()))))
         } else {
             let found = context.assets(namespace).await?.balance(&account, asset, at).await?;
             (found.map(|found| (found.value, decimals, found.height)), None)
@@ -104,7 +122,7 @@ impl ShowBalance {
         let allowances = allowances.map(|all| Value::from_iter(all.into_iter().map(view)));
         let json = with_fields(json, [("height", height.to_string().into()), ("allowances", allowances.into())]);
         let json = match proof {
-            Some(proof) => with_fields(json, [("proof", proof)]),
+            Some(proof) => with_fields(json, [proof]),
             None => json,
         };
         output.data(
@@ -114,6 +132,26 @@ impl ShowBalance {
                 AccountStatus::name(status)
             ),
         )
+    }
+
+    /// Saves the receipt of a transaction that requires the balance under `record`, with the guards of its asset.
+    async fn attest(
+        &self,
+        session: &Session,
+        record: &RecordKey,
+        definition: &AssetDefinition,
+        file: &Path,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Attested, CliError> {
+        let namespace = &self.reading.namespace;
+        let parts = Policy::Assets.companion(namespace).zip(asset::guards(namespace, &self.asset, definition));
+        let (balances, guards) =
+            parts.ok_or_else(|| CliError::usage(format!("'{namespace}' cannot be an assets namespace")))?;
+        let key = codec::encode(record);
+        Attest { session, shards: None, namespace: &balances, key: &key, guards: &guards }
+            .save(file, global, output)
+            .await
     }
 
     /// `None` if the nodes lack that history. They may still know the balance, if it has not changed since.

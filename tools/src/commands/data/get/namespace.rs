@@ -1,7 +1,10 @@
 //! Explains a read that found nothing because its namespace does not exist.
 
-use quipu_client::ReadOptions;
+use quipu_client::{ReadError, ReadOptions};
 use quipu_crypto::id::Height;
+use quipu_ledger::governance::Level;
+use quipu_ledger::policy::Policy;
+use quipu_ledger::system::system_namespace;
 
 use crate::args::ReadArgs;
 use crate::error::CliError;
@@ -17,7 +20,11 @@ impl ReadArgs {
     /// Call this inside [`Session::run`], after a read has found nothing.
     pub(crate) async fn require_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
         let timeout = session.read_timeout();
-        // This comes first, because the membership can be large.
+        // The scan below reads another key, for which the access log would name this member.
+        if self.is_known(session).await.unwrap_or(true) {
+            return Ok(());
+        }
+        // This comes before the membership, which can be large.
         let mut first_key = ReadOptions::default();
         first_key.at = at;
         first_key.limit = 1;
@@ -41,5 +48,23 @@ impl ReadArgs {
         };
         let message = format!("there is no namespace '{}' in this network", self.namespace);
         Err(CliError::not_found(message).hint(hint))
+    }
+
+    /// Whether the membership lists the namespace, or the protocol has created it. This reads no key.
+    async fn is_known(&self, session: &Session) -> Result<bool, ReadError> {
+        let timeout = session.read_timeout();
+        let namespace = &self.namespace;
+        if session.client.lists_namespace(namespace, self.consistency.into(), timeout).await? == Some(true) {
+            return Ok(true);
+        }
+        Ok(match Policy::base_of(namespace) {
+            Some(base) => {
+                let policy = session.client.governance(timeout).await?.policy(&base);
+                policy.and_then(|policy| policy.companion(&base)).as_ref() == Some(namespace)
+            }
+            None => {
+                *namespace == system_namespace() && session.client.governance(timeout).await?.level >= Level::POLICIES
+            }
+        })
     }
 }

@@ -32,7 +32,11 @@ impl Scan {
             }
             let past = found.as_ref().map(|(_, ledger, height)| (ledger, *height));
             let query = self.query(range, after);
-            let proven = self.proving.fetch_shard_proof(shards, global, consistency, &query, past, self.limit).await?;
+            let proven = self
+                .proving
+                .at(self.at)
+                .fetch_shard_proof(shards, global, consistency, &query, past, self.limit)
+                .await?;
             let page = ScanPage::proven(range, proven);
             // The next page must keep the time, because a height would be read as one of the bucket's current shard.
             let height = page.height.filter(|_| !self.at.is_some_and(At::is_time));
