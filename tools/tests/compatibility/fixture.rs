@@ -60,6 +60,7 @@ archives! {
     store_5_6_b081cb27 = ("b081cb27-store-5-6", 2);
     services_b081cb27 = ("b081cb27-services", 2);
     bft_b081cb27 = ("b081cb27-bft", 3);
+    evidence = ("74aa90aa-evidence", 2);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.

@@ -47,6 +47,7 @@ mod archives;
 mod bft;
 mod cluster;
 mod copies;
+mod evidence;
 mod files;
 mod fixture;
 mod forged;
