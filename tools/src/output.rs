@@ -42,6 +42,11 @@ pub(crate) enum OutputFormat {
     Json,
 }
 
+/// Standard output, unless an output file has gone there, which the result would corrupt.
+fn result_stream() -> Box<dyn Write> {
+    if atomic_file::has_taken_stdout() { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) }
+}
+
 /// Writes a subcommand's output in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
@@ -105,13 +110,13 @@ impl Output {
 
     /// Writes one line of data.
     pub(crate) fn line(self, line: impl Display) -> Result<(), CliError> {
-        let mut out = io::stdout().lock();
+        let mut out = result_stream();
         writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|error| stdout_error(&error))
     }
 
-    /// Writes raw bytes to standard output.
+    /// Writes raw bytes of data.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), CliError> {
-        let mut out = io::stdout().lock();
+        let mut out = result_stream();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| stdout_error(&error))
     }
 

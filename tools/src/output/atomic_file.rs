@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quipu_crypto::key_file::{self, redact};
 pub(crate) use quipu_ledger::atomic_file::AtomicFile;
@@ -17,6 +18,13 @@ use crate::used_files;
 
 /// How much of an existing file is searched for a secret key: the size limit of an identity file.
 const MAX_SEARCHED_BYTES: u64 = 1024 * 1024;
+
+static HAS_TAKEN_STDOUT: AtomicBool = AtomicBool::new(false);
+
+/// Whether [`write()`] has written a file to standard output.
+pub(super) fn has_taken_stdout() -> bool {
+    HAS_TAKEN_STDOUT.load(Ordering::Relaxed)
+}
 
 /// Whether a second file can be written beside the output `path`. None can beside a device such as `/dev/stdout`.
 pub(crate) fn allows_side_file(path: &Path) -> bool {
@@ -40,6 +48,8 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
             return refuse("is an input of this command");
         }
     }
+    let is_stdout = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].iter().any(|name| path == *name);
+    HAS_TAKEN_STDOUT.fetch_or(is_stdout, Ordering::Relaxed);
     let written = match access(path, Access::WRITE_OK) {
         Err(Errno::ACCESS) => Err(Errno::ACCESS.into()),
         _ => replace(path, bytes),

@@ -65,7 +65,10 @@ pub(crate) async fn request_certified(
     subject: &str,
 ) -> Result<ResponseBody, CliError> {
     let mut backoff = Backoff::new(timeout);
-    let mut needs_state = matches!(request, RequestBody::ProveState { .. });
+    let mut needs_state = match request {
+        RequestBody::ProveState { at, .. } => Some(at.unwrap_or_default()),
+        _ => None,
+    };
     let mut fixed_height = None;
     loop {
         // The last attempt needs time too, or its error would blame the connection.
@@ -76,8 +79,8 @@ pub(crate) async fn request_certified(
                 if let Some(proof) = prove_at_fixed_height(&reader, &request, &mut fixed_height).await {
                     return Ok(proof);
                 }
-                if std::mem::take(&mut needs_state) {
-                    extend_new_chain(session, backoff.remaining().div_f32(4.0).min(REFRESH_TIMEOUT)).await;
+                if let Some(height) = needs_state.take() {
+                    extend_idle_chain(session, height, backoff.remaining().div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
             }
             ResponseBody::NotCertified => {
@@ -129,13 +132,14 @@ pub(crate) async fn request_receipt(
     }
 }
 
-/// Requests an empty block if no header commits to a state after the genesis yet. A new network without transactions
-/// would otherwise never produce the block that a state proof needs.
-async fn extend_new_chain(session: &Session, timeout: Duration) {
+/// Requests an empty block unless a header commits to the state at `height`, and to one after the genesis. An idle network
+/// would otherwise never produce the block that the state proof needs, such as a new one or one that has been restarted.
+async fn extend_idle_chain(session: &Session, height: Height, timeout: Duration) {
     if let Ok(newest) = session.client.reader(timeout).last_block().await
-        && newest.block().header().executed.height == Height::ZERO
+        && let header = newest.block().header()
+        && (header.executed.height == Height::ZERO || header.same_state_to() < height)
     {
-        request_fresh_block(session, newest.block().header().time.plus(1), timeout).await;
+        request_fresh_block(session, header.time.plus(1), timeout).await;
     }
 }
 

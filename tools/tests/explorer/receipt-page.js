@@ -187,7 +187,8 @@ test("the receipt of a required value, absence or balance is put into words", as
 });
 
 test("a time proof dates its own state proof, and nothing else", async () => {
-  const save = (name) => quipu(`get note --proof --out ${name}.proof --at`, new Date().toISOString()).proof.period;
+  const save = (name) =>
+    quipu(`get note --proof --out ${name}.proof --timeout 60s --at`, new Date().toISOString()).proof.period;
   const period = save("first");
   quipu("tx put between proofs --wait certified");
   save("second");

@@ -34,7 +34,8 @@ So `quipu --output json ... 2>&1 | jq -r '.warnings?[]?'` shows all warnings of 
 has a [log](gateway.md) instead. `quipu-node` has no JSON output, and warns on standard error.
 
 A failed or killed command leaves the file that it was replacing whole. The new file keeps the owner, mode and ACL, and
-a symbolic link is followed. Pipes and `/dev/stdout` are written directly. A file is overwritten in place if it is a
+a symbolic link is followed. Pipes and `/dev/stdout` are written directly. If a file goes to `/dev/stdout`, the
+command prints its result to standard error. A file is overwritten in place if it is a
 mount point, if you cannot write to its directory, or if that is the only way to keep its owner. A failed write is then
 undone, but a killed one is not.
 

@@ -10,7 +10,7 @@ use crate::run::daemon;
 use crate::run::founding::Founding;
 use crate::run::network::{Network, listed};
 use crate::run::web::{self, python_is_there};
-use crate::run::{assert_has, text};
+use crate::run::{assert_has, text, words};
 
 const EURO: &str = "--asset EUR --namespace cash";
 
@@ -20,7 +20,7 @@ fn open_accounts(network: &Network) {
         "asset define EUR --decimals 2 --namespace cash",
         &format!("asset open client/till {EURO}"),
         &format!("asset open client/vault {EURO}"),
-        &format!("asset issue 100 --to client/till {EURO}"),
+        &format!("asset issue 100 --to client/till {EURO} --wait certified"),
     ]);
 }
 
@@ -46,11 +46,11 @@ fn a_saved_proof_says_what_else_it_shows_and_a_receipt_shows_nothing_else() {
     network.ok_all(&["tx put salary/baker 7350", "tx put salary/diaz 5200", "tx put salary/adler 4200"]);
     open_accounts(&network);
     let warning = |line: &str| network.run_text(&format!("{line} --proof --out saved")).err;
-    assert_has(&warning("get salary/adler"), "saved also shows the name of the neighbour default/salary/baker;");
+    assert_has(&warning("get salary/adler"), "saved also shows neighbouring keys (default/salary/baker)");
     assert_has(&warning("get salary/adler"), "a short value can be guessed");
-    assert_has(&warning("get salary/chen"), "the hash of the value, of the neighbour default/salary/baker;");
-    assert_has(&warning("scan salary/d"), "the hash of the value, of the neighbour default/salary/baker;");
-    assert_has(&warning(&format!("get salary/adler --at {first}")), "any new value, of default/salary/adler;");
+    assert_has(&warning("get salary/chen"), "the hashes of their values (default/salary/baker)");
+    assert_has(&warning("scan salary/d"), "the hashes of their values (default/salary/baker)");
+    assert_has(&warning(&format!("get salary/adler --at {first}")), "new values (default/salary/adler)");
     assert_has(&warning(&format!("asset balance client/safe {EURO}")), "the EUR account client/till");
     assert_has(&network.ok("get salary/adler --proof --out saved")["warnings"].to_string(), "salary/baker");
     assert_eq!(network.ok("get salary/adler --proof")["warnings"], Value::Null);
@@ -68,8 +68,8 @@ fn a_saved_proof_says_what_else_it_shows_and_a_receipt_shows_nothing_else() {
     network.run("get salary/chen --receipt chen").fails(4, "not_found");
     assert_has(&verify("chen")["operations"].to_string(), "absent");
     assert_eq!(network.ok(&format!("asset balance client/till {EURO} --receipt till"))["available"], "100.00");
-    let words = "client/till had 100.00 EUR available and 0.00 EUR held (namespace cash, first issuer client)";
-    assert_eq!(verify("till")["attested"]["balances"][0]["text"], words);
+    let sentence = "client/till had 100.00 EUR available and 0.00 EUR held (namespace cash, first issuer client)";
+    assert_eq!(verify("till")["attested"]["balances"][0]["text"], sentence);
     for file in ["adler", "chen", "till"] {
         assert!(["baker", "diaz", "vault"].iter().all(|other| !has_bytes(&network, file, other)), "{file}");
     }
@@ -97,7 +97,7 @@ fn a_sharded_key_has_a_receipt_a_time_proof_and_a_warning_with_plain_keys() {
     network.ok_all(&["tx put {pay}/adler 4100", "tx put {pay}/baker 7350"]);
     let then = moment();
     network.ok("tx put {pay}/adler 4200");
-    let saved = network.ok(&format!("get {{pay}}/adler --at {then} --proof --out past"));
+    let saved = network.ok(&format!("get {{pay}}/adler --at {then} --proof --out past --timeout 60s"));
     assert_has(&saved["warnings"].to_string(), "default/{pay}/baker");
     assert_eq!(network.ok("proof verify past --genesis .")["period"], saved["proof"]["period"]);
     assert!(saved["proof"]["period"].is_object(), "{saved}");
@@ -113,8 +113,9 @@ fn every_verifier_dates_a_proof_by_its_own_time_proof_alone() {
     open_accounts(&network);
     // The chain is idle, so no block follows this time yet.
     let year_end = moment();
-    let save =
-        |at: &str, file: &str| network.ok(&format!("asset balance client/till {EURO} --at {at} --proof --out {file}"));
+    let save = |at: &str, file: &str| {
+        network.ok(&format!("asset balance client/till {EURO} --at {at} --proof --out {file} --timeout 60s"))
+    };
     let period = save(&year_end, "idle")["proof"]["period"].take();
     let [from, until, asked] = [text(&period["from"]), text(&period["until"]), year_end.clone()]
         .map(|time| time.parse::<jiff::Timestamp>().unwrap().as_millisecond());
@@ -126,8 +127,9 @@ fn every_verifier_dates_a_proof_by_its_own_time_proof_alone() {
 
     let verify = |more: &str| network.run(&format!("proof verify till --genesis genesis.toml{more}"));
     assert_eq!(verify("").expect(0).json()["period"], period);
+    network.run("proof verify till.time --genesis genesis.toml").complains(3, "it is a time proof");
     let genuine = network.read("till.time");
-    let mut forgeries = vec!["idle.time".to_owned(), "later.time".to_owned()];
+    let mut forgeries = vec!["later.time".to_owned()];
     for at in quipu_testkit::sample(0..genuine.len(), 12) {
         let mut changed = genuine.clone();
         changed[at] ^= 1;
@@ -160,6 +162,32 @@ fn every_verifier_dates_a_proof_by_its_own_time_proof_alone() {
     network.write("till.time", "noon");
     assert_has(&save(&year_end, "till")["warnings"].to_string(), "will not be replaced");
     assert_has(&save("2999-01-01", "future")["warnings"].to_string(), "not that this was the last block");
+}
+
+/// Regression: the block that opens a term commits to no newer state, and nothing asked for another.
+#[test]
+fn an_idle_network_proves_the_state_from_before_its_restart() {
+    let network = Network::up(3);
+    network.ok("tx put salary 4100 --wait certified");
+    let then = moment();
+    network.down();
+    network.ok("network up --detach");
+    let proven = network.ok(&format!("get salary --at {then} --proof --timeout 60s"));
+    assert!(proven["proof"]["period"].is_object(), "{proven}");
+}
+
+#[test]
+fn a_file_on_standard_output_is_whole_and_a_receipt_that_cannot_be_saved_is_named() {
+    let network = Network::up(1);
+    network.ok("tx put salary 4100");
+    for (options, kind) in [("--proof --out", "proof"), ("--receipt", "receipt")] {
+        let line = format!("get salary {options} /dev/stdout");
+        let output = network.plain(&words(&line)).output().unwrap();
+        assert_has(&String::from_utf8_lossy(&output.stderr), "4100\n");
+        network.write("piped", output.stdout);
+        network.ok(&format!("{kind} verify piped --genesis genesis.toml"));
+    }
+    assert_has(&network.run_text("get salary --receipt missing/salary").expect(1).err, "quipu receipt get ");
 }
 
 #[test]
@@ -235,13 +263,13 @@ fn a_member_is_named_after_the_edit_that_gave_its_key_is_pruned() {
     gateway.token = token;
     assert_has(&gateway.get(&format!("/v1/transactions/{id}/sender")).expect(403).to_string(), "edit is pruned");
 
-    let words = "ann of development, who was given this key in block";
-    assert_has(&network.run_text("receipt verify ann --genesis genesis.toml").expect(0).out, words);
+    let name = "ann of development, who was given this key in block";
+    assert_has(&network.run_text("receipt verify ann --genesis genesis.toml").expect(0).out, name);
     network
         .run("receipt verify client --genesis genesis.toml --sender-proof ann.sender")
         .fails(3, "false_sender_proof");
     if python_is_there() {
-        assert_has(&network.verify_py(&["receipt", "ann"]).expect(0).out, words);
+        assert_has(&network.verify_py(&["receipt", "ann"]).expect(0).out, name);
         network.verify_py(&["receipt", "client", "--sender-proof", "ann.sender"]).expect(3);
     }
     crate::receipt_page::run_in_browser("pruned-sender.js", &[("QUIPU_DIR", network.dir())]);

@@ -151,7 +151,7 @@ fn check_reads_by_time(network: &Network) {
     assert_eq!(block["height"], read["height"]);
     let scan = network.ok(&format!("scan timed --at {}", time(second - 1)));
     assert_eq!(values(&scan), ["one"]);
-    let proven = network.ok(&format!("get timed --proof --at {}", time(second)));
+    let proven = network.ok(&format!("get timed --proof --timeout 60s --at {}", time(second)));
     assert_eq!([&proven["value"], &proven["proof"]["height"]], [&read["value"], &read["height"]]);
     assert_eq!(proven["proof"]["period"]["from"], block["time"]);
 

@@ -22,12 +22,12 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lists a crate. A re-export in `compat.rs` does not repeat the fields and methods of an item that `is_listed`.
+/// Lists a crate. A re-export in `compat` does not repeat the fields and methods of an item that `is_listed`.
 fn list(mut json: Value, is_listed: impl Fn(u64) -> bool) -> anyhow::Result<PublicApi> {
     let index = json.get_mut("index").and_then(Value::as_object_mut);
     for item in index.context("the file has no index")?.values_mut() {
         let file = item.pointer("/span/filename").and_then(Value::as_str);
-        if file.is_some_and(|file| file.ends_with("/compat.rs"))
+        if file.is_some_and(|file| file.ends_with("/compat.rs") || file.contains("/compat/"))
             && let Some(target) = item.pointer_mut("/inner/use/id")
             && target.as_u64().is_some_and(&is_listed)
         {

@@ -22,7 +22,7 @@ const INTERNAL_LIBRARIES: [&str; 3] = ["quipu_testkit.json", "quipu_fixtures.jso
 /// of some dependencies again, and recompile everything above them.
 const RUSTDOC: &str = "#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc \"$@\"\n";
 
-/// Hidden items count, because `compat.rs` hides released paths.
+/// Hidden items count, because `compat` hides released paths.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format=json --document-hidden-items --cap-lints=allow";
 
 /// `cargo xtask api`.

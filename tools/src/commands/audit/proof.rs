@@ -24,6 +24,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::{StateProof, StateProofError, StateQuery, VerifiedState};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardRecord};
 use quipu_ledger::system::system_key;
+use quipu_ledger::time_proof::TimeProof;
 use quipu_node::api::http::view::EntryView;
 use quipu_node::clock;
 use serde_json::{Value, json};
@@ -144,6 +145,9 @@ impl Verify {
             let text = format!("{}\nshard         network {network}, which had the bucket", state_text(&proven));
             let json = with_fields(state_json(&proven), [("network", json!(network))]);
             return Ok((proven, json, text));
+        }
+        if TimeProof::decode(bytes).is_ok() {
+            return Err(not_a_proof(&source, "it is a time proof").hint("verify the state proof that lies beside it"));
         }
         let proof = StateProof::decode(bytes).map_err(|error| not_a_proof(&source, error))?;
         let proven = proof
@@ -345,7 +349,8 @@ impl ProvenRead {
         }
         match Period::save(self.period.as_ref(), path) {
             Ok(file) => self.time_file = file,
-            Err(error) => output.warn(format_args!("the proof has no time proof: {}", error.message)),
+            Err(error) => output
+                .warn(format_args!("the time proof was not saved, so the file proves no period: {}", error.message)),
         }
         Ok(())
     }

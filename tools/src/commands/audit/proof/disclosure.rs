@@ -60,12 +60,12 @@ impl Disclosure {
     /// The warning for the file `name`.
     pub(in crate::commands::audit) fn warning(&self, name: &str) -> String {
         let kinds = [
-            (&self.names, "the name of the neighbour"),
-            (&self.hashes, "the name, and the hash of the value, of the neighbour"),
-            (&self.later_changes, "a later change, with the hash of any new value, of"),
+            (&self.names, "neighbouring keys"),
+            (&self.hashes, "neighbouring keys with the hashes of their values"),
+            (&self.later_changes, "later changes with the hashes of new values"),
         ];
         let parts = kinds.iter().filter(|(keys, _)| !keys.is_empty());
-        let parts = String::from_iter(parts.map(|(keys, words)| format!("{words} {}; and ", list(keys))));
+        let parts = String::from_iter(parts.map(|(keys, words)| format!("{words} ({}), and ", list(keys))));
         format!("{name} also shows {parts}unsalted hashes of other records, from which a short value can be guessed")
     }
 }

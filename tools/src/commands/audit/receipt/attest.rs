@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use quipu_client::Delivery;
 use quipu_client::linked::{LinkedError, Shards};
 use quipu_client::protocol::{Consistency, Entry};
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::{Height, TimeMs, TransactionId};
 use quipu_ledger::asset::{self, AssetDefinition, Balance, RecordKey, guards};
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::policy::{Detail, Policy};
@@ -98,8 +98,12 @@ impl Attest<'_> {
                 None => None,
             };
             let session = shard.as_ref().map_or_else(|| self.session.clone(), |it| Session::of_ledger(it, global));
-            let (proven, bytes) = Box::pin(fetch_receipt(&session, &delivery)).await?;
-            atomic_file::write(file, &bytes)?;
+            let id = delivery.transaction.id();
+            let later = |error: CliError| {
+                error.add_hint(format_args!("the transaction was sent; `quipu receipt get {id}` fetches its receipt"))
+            };
+            let (proven, bytes) = Box::pin(fetch_receipt(&session, id)).await.map_err(later)?;
+            atomic_file::write(file, &bytes).map_err(later)?;
             let shard_line = shard.as_ref().map(certification::shard_line).unwrap_or_default();
             return Ok(Attested { entry, proven, file: file.to_owned(), shard_line });
         }
@@ -142,12 +146,10 @@ fn shard_guard(namespace: &Namespace) -> Operation {
 }
 
 /// The receipt of a transaction that a node has reported as applied.
-async fn fetch_receipt(session: &Session, delivery: &Delivery) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
-    let id = delivery.transaction.id();
+async fn fetch_receipt(session: &Session, id: TransactionId) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
     let subject = format!("transaction {id}");
-    let later = |error: CliError| error.add_hint(format_args!("`quipu receipt get {id}` fetches the receipt later"));
-    let fetched = certification::request_receipt(session, id, false, None, session.read_timeout(), &subject, None);
-    let bytes = fetched.await.map_err(later)?;
+    let bytes =
+        certification::request_receipt(session, id, false, None, session.read_timeout(), &subject, None).await?;
     let (proven, bytes) = super::get::verify(bytes, id, &session.genesis.block(), &VerifyPolicy::default())?
         .map_err(|error| certification::verification_error("the node's response", "receipt", &error))?;
     if proven.outcome != Outcome::Applied {

@@ -228,7 +228,7 @@ fn find_document<'p>(
     let hint = if puts.iter().copied().chain(required).any(|(.., value)| is_any_digest(value)) {
         "the file was changed, or the receipt is for another file; omit --file to see what it proves"
     } else {
-        "no value is this file or a SHA-256 digest in hex, so the receipt is for other content, or records it in \
+        "no value is this file or its SHA-256 digest, so the receipt is for other content, or records it in \
          another way, such as by another hash; omit --file to see what it proves"
     };
     let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
