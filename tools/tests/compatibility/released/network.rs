@@ -16,6 +16,8 @@ use crate::run::{CommandOutput, Rows as _, node_program, number, said, text, wor
 
 /// The nodes of a network with chain format 3. BFT needs four voters to continue without one.
 pub(super) const BFT_NODES: [&str; 4] = ["node1", "node2", "node3", "node4"];
+/// A setting of today's `node2`, which the releases refuse.
+const MANY_CORES: &str = "cores = 16\n";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Version {
@@ -117,6 +119,8 @@ pub(super) fn init_snapshot_learner(network: &Network, name: &str) {
 
 /// `quipu network start` knows only the nodes of the genesis.
 pub(super) fn start_learner(network: &Network, name: &str, version: Version) -> Process {
+    // In a development network, `node replace` passes on the old node's settings.
+    network.configure(name, |config| config.replace(MANY_CORES, ""));
     start_with(Command::new(version.node_program()), network.dir(), name)
 }
 
@@ -147,9 +151,8 @@ pub(super) fn restart_as(network: &Network, name: &str, version: Version) {
 
 pub(super) fn start_as(network: &Network, name: &str, version: Version) {
     if name == "node2" {
-        // The releases refuse this setting.
-        let cores = if matches!(version, Version::Current) { "cores = 16\n" } else { "" };
-        network.configure(name, |config| cores.to_owned() + &config.replace("cores = 16\n", ""));
+        let cores = if matches!(version, Version::Current) { MANY_CORES } else { "" };
+        network.configure(name, |config| cores.to_owned() + &config.replace(MANY_CORES, ""));
     }
     let mut start = network.command(&["network", "start", name]);
     said(start.env("QUIPU_NODE_BIN", version.node_program())).expect(0);

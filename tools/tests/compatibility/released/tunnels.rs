@@ -20,7 +20,8 @@ fn a_node_joins_votes_and_rotates_its_key_through_tunnels_beside_a_released_node
     for (name, port) in ports {
         network.configure(name, |config| format!("{config}\n[tcp]\nlisten = '{port}'\nroutes = {routes:?}\n"));
     }
-    for name in ["node1", "node2"] {
+    // The lower slot dials, so the higher one opens its port first.
+    for name in ["node2", "node1"] {
         restart_as(&network, name, Version::Current);
     }
     let late = start_learner(&network, "late", Version::Current);
