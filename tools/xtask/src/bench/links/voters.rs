@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use quipu_testkit::Process;
@@ -74,11 +75,16 @@ impl Voters {
         Ok(voters)
     }
 
+    /// Waits for a leader. A BFT node that has just started shows itself as one only once it has sampled its links.
     fn leader(&self) -> anyhow::Result<String> {
-        let status = self.run_near("network status")?;
-        let mut nodes = status.get("nodes").and_then(Value::as_array).into_iter().flatten();
-        let leader = nodes.find(|node| field(node, "/role") == "leader");
-        Ok(field(leader.with_context(|| format!("no node leads: {status}"))?, "/name"))
+        let mut name = None;
+        command::wait_until("a node leads", Duration::from_secs(30), Duration::from_millis(100), || {
+            let status = self.run_near("network status")?;
+            let mut nodes = status.get("nodes").and_then(Value::as_array).into_iter().flatten();
+            name = nodes.find(|node| field(node, "/role") == "leader").map(|node| field(node, "/name"));
+            Ok(name.is_some())
+        })?;
+        name.context("no node leads")
     }
 
     /// The highest term of any voter.
