@@ -18,7 +18,7 @@ use quipu_ledger::sync::BackfillBlock;
 
 use crate::archive::CachingReader;
 use crate::membership::CurrentMembership;
-use crate::sync::peer_set::SyncPeers;
+use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
 use crate::telemetry::status::SharedStatus;
 
 /// The name under which the backfiller reports to [`Store::tasks`].
@@ -124,7 +124,7 @@ impl Backfiller {
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
-    fn fetch_round(&self, peers: &mut SyncPeers, total: u64) -> Result<(), String> {
+    pub(crate) fn fetch_round<O: SyncEnvironment>(&self, peers: &mut SyncPeers<O>, total: u64) -> Result<(), String> {
         let mut backfill = Backfill::new(self.store.clone());
         let mut failures = 0;
         let mut source = None;
@@ -143,7 +143,10 @@ impl Backfiller {
                 continue;
             };
             let start = Instant::now();
+            let missing = self.store.gap();
             match backfill.add(blocks) {
+                // These blocks wait for lower ones, which every peer may have pruned. So they are no progress yet.
+                Ok(()) if self.store.gap() == missing => {}
                 Ok(()) => {
                     failures = 0;
                     self.publish_progress(backfill.wanted().map_or(Height::ZERO, |(_, next)| next), total);

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use quipu_client::protocol::ResponseBody;
+use quipu_client::protocol::{ResponseBody, Unavailable};
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Slot, TimeMs};
@@ -17,7 +17,9 @@ use quipu_ledger::snapshot::StateSnapshot;
 use super::*;
 use crate::config::node_dir::INCARNATION_FILE;
 use crate::evidence::EvidenceFiles;
+use crate::membership::CurrentMembership;
 use crate::network::tests::key;
+use crate::sync::backfill::Backfiller;
 use crate::sync::peer_set::tests::chain::{Chain, LAST};
 use crate::sync::peer_set::tests::{Manner, World, arrived, honest, left_out, status};
 
@@ -75,6 +77,16 @@ fn join(peers: Vec<Manner<'_>>) -> Joined {
     join_with(&Chain::new(), u64::MAX, peers)
 }
 
+/// With this peer, state sync stops at the replay window and leaves the older blocks to the backfill.
+fn small_batches<'w>() -> Manner<'w> {
+    Box::new(|_, mut answer| {
+        if let ResponseBody::Supply(SyncResponse::Blocks(blocks)) = &mut answer {
+            blocks.truncate(10);
+        }
+        (Some(answer), Duration::ZERO)
+    })
+}
+
 #[test]
 fn a_node_whose_peers_are_silent_retries_for_a_limited_time() {
     let chain = Chain::new();
@@ -120,14 +132,7 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
     let before = first_status(&own);
     assert_eq!((before.arriving, before.accused), (None, Vec::new()));
 
-    // Small batches, so that state sync stops at the replay window and leaves the older blocks to the backfill.
-    let small_batches: Manner<'_> = Box::new(|_, mut answer| {
-        if let ResponseBody::Supply(SyncResponse::Blocks(blocks)) = &mut answer {
-            blocks.truncate(10);
-        }
-        (Some(answer), Duration::ZERO)
-    });
-    let world = World::new(&chain.store, &job.dir, vec![small_batches, honest()]);
+    let world = World::new(&chain.store, &job.dir, vec![small_batches(), honest()]);
     assert!(job.run(own, world.suppliers()).unwrap().is_none());
     assert!(joining.get().disk.free > 0, "state sync publishes the free space");
     let snapshot = StateSnapshot::take(&chain.store).unwrap().unwrap();
@@ -140,6 +145,47 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
     assert_eq!(after.arriving, Some(SyncProgress { step, done: 0, total }));
     assert_eq!(Vec::from_iter(after.accused.iter().map(|node| node.slot)), [Slot(2)]);
     assert!(after.disk.free > 0 && after.disk.floor == MIB, "{:?}", after.disk);
+}
+
+/// Regression: each peer's oldest block counted as progress, so the node asked them in turn without end or pause.
+#[test]
+fn the_backfill_rests_if_the_peers_have_pruned_the_blocks_that_verify_their_oldest() {
+    let chain = Chain::new();
+    let dir = tempfile::tempdir().unwrap();
+    let job = job(dir.path());
+    let data = job.data.clone();
+    let place = job.dir.clone();
+    let status = Arc::clone(&job.status);
+    let own = chain.begun(&data, Height::ZERO);
+    std::fs::write(own.dir().join(INCARNATION_FILE), own.incarnation().to_string()).unwrap();
+    let world = World::new(&chain.store, &place, vec![small_batches(), honest()]);
+    assert!(job.run(own, world.suppliers()).unwrap().is_none());
+    let store = Store::open_with(&data, &small_store()).unwrap();
+    let gap = store.gap().unwrap();
+
+    let from = gap.last.height;
+    let requests = Cell::new(0);
+    let pruned = || -> Manner<'_> {
+        Box::new(|wanted, mut answer| {
+            requests.set(requests.get() + 1);
+            assert!(requests.get() <= 4, "the round does not end");
+            match (wanted, &mut answer) {
+                (SyncRequest::Blocks { last, .. }, ResponseBody::Supply(SyncResponse::Blocks(blocks)))
+                    if *last == from =>
+                {
+                    blocks.truncate(1);
+                }
+                _ => answer = ResponseBody::Unavailable(Unavailable::NotKnownHere { from }),
+            }
+            (Some(answer), Duration::ZERO)
+        })
+    };
+    let world = World::new(&chain.store, &place, vec![pruned(), pruned()]);
+    let members = CurrentMembership::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
+    status.set(|node| node.arriving = None);
+    let backfiller = Backfiller { store, members, slot: Slot(1), key: key(1), status };
+    assert_eq!(backfiller.fetch_round(&mut world.suppliers(), from.get()), Ok(()));
+    assert_eq!((backfiller.store.gap(), backfiller.status.get().arriving), (Some(gap), None));
 }
 
 #[test]
