@@ -1,5 +1,6 @@
 //! One of three nodes sends only true blocks, but lies about its height or holds its blocks back.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_testkit::Process;
+use rusqlite::{Connection, OpenFlags};
 
 use crate::lying_node::gateway::{self, Script};
 use crate::mirror::put;
@@ -28,6 +30,16 @@ struct Cluster {
     network: Network,
     /// A block that every node has, with the certified header that commits to its outcomes.
     height: u64,
+    /// The file of the latest mirror.
+    database: Arc<Mutex<PathBuf>>,
+}
+
+/// The height of the mirror in `file`, or 0 if it has none yet.
+fn mirrored_height(file: &Path) -> u64 {
+    let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY);
+    let height =
+        connection.and_then(|it| it.query_row("SELECT height FROM quipu_mirror", [], |row| row.get::<_, i64>(0)));
+    height.unwrap_or_default().try_into().unwrap()
 }
 
 impl Cluster {
@@ -44,7 +56,7 @@ impl Cluster {
         network.down();
         let scripts: [Arc<Mutex<Script>>; 3] = Default::default();
         let nodes = names.iter().zip(&scripts).map(|(name, script)| gateway::start(&network.path(name), script));
-        let cluster = Self { _nodes: nodes.collect(), scripts, network, height };
+        let cluster = Self { _nodes: nodes.collect(), scripts, network, height, database: Arc::default() };
         // Wait until each node serves, by making it the only source.
         for (index, name) in names.iter().enumerate() {
             for node in 0..3 {
@@ -58,10 +70,16 @@ impl Cluster {
 
     /// Makes a node report `height` as current after `delay`, or else no leader, and lets `block` handle blocks.
     fn set(&self, node: usize, delay: Duration, height: Option<u64>, block: impl Fn(u64) -> Reply + Send + 'static) {
-        let value = |height| ResponseBody::Value { entry: None, height: Height(height) };
+        let common = self.height;
+        let database = Arc::clone(&self.database);
+        let value = move |height: u64| {
+            // A slow mirror asks again, perhaps with later blocks than `common`. No true report is below those.
+            let mirrored = if height >= common { mirrored_height(&database.lock().unwrap()) } else { 0 };
+            ResponseBody::Value { entry: None, height: Height(height.max(mirrored)) }
+        };
         self.scripts[node].lock().unwrap().intercept = Some(Box::new(move |request| match request {
             RequestBody::Get { consistency: Consistency::Linearizable, .. } => {
-                (delay, height.map(value).or(NO_LEADER.1))
+                (delay, height.map(&value).or(NO_LEADER.1))
             }
             RequestBody::Membership => NO_LEADER,
             RequestBody::Block { height: Some(height) } => block(height.get()),
@@ -71,6 +89,7 @@ impl Cluster {
 
     #[track_caller]
     fn mirror(&self, name: &str) -> u64 {
+        *self.database.lock().unwrap() = self.network.path(&format!("{name}.db"));
         let summary = self.network.ok(&format!("mirror {name}.db --timeout 120s"));
         let stored = number(&summary["ledgers"][0]["height"]);
         assert!(stored >= self.height, "{summary}");
