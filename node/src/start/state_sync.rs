@@ -267,9 +267,7 @@ impl StateSyncJob {
             return Ok(Some(local_store));
         }
         tracing::info!(%executed, %newest, "node is far behind; downloading a state snapshot");
-        // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
-        // busy machine.
-        crate::threads::priority::lower_thread_priority();
+        // This thread keeps its priority: the node has no other work yet, and a busy machine would starve the download.
         let download = SnapshotDownload::open(&self.dir, &local_store, &self.store_options)?;
         let Some(download) = self.fetch(download, &local_store, &mut peers, newest)? else {
             return Ok(Some(local_store));

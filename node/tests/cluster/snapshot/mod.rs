@@ -290,6 +290,8 @@ async fn deceived(lie: Lie) -> String {
     let newcomer = client_of(&network, slot, &file);
     network
         .status_of(&newcomer, 3, "a learner that names who lies", |status| {
+            // At the lowest priority, even a small snapshot takes minutes on a busy machine.
+            assert_no_thread_has_the_lowest_priority(network.process(3).id());
             status.role == "learner" && status.accused.is_empty() == (lie != Lie::Manifest)
         })
         .await;
