@@ -4478,6 +4478,19 @@ def balance_text(state_key: bytes, answer: dict[bytes, Any], definition: Any) ->
     return f"{account_text(account)} had {had} (namespace {name}, issuer {account_text(definition.issuer)})"
 
 
+def _say_attested_balances(operations: list[Any]) -> None:
+    """Prints each balance that `operations` require together with both guards of its asset."""
+    for _, required in operations:
+        state_key = state_key_of(required.namespace, required.key)
+        place = read_account_key(state_key)
+        definition = place and guarded_definition(operations, place[0], place[2])
+        kind, value = required.condition
+        if definition and kind == "absent":
+            say("balance", balance_text(state_key, {}, definition))
+        elif definition and kind == "value" and decode_or_none(Balance, value):
+            say("balance", balance_text(state_key, {state_key: (value,)}, definition))
+
+
 def say_links(state: LinkedState) -> None:
     """Prints the links, the sharded namespaces and the open intents after the last block."""
     keys = sorted(key.decode() for name, key in state.entries if name == SYSTEM_NAMESPACE)
@@ -4746,6 +4759,7 @@ def run_receipt(options, network, zero):
     if outcome[0] == "applied" and all(kind == "require" for kind, _ in transaction.body.operations):
         latest = min(transaction.body.expires_at, certified.header.time)
         say("attested", f"its conditions held at one moment, no later than {date(latest)}")
+        _say_attested_balances(transaction.body.operations)
     say("sender", transaction.body.sender.hex())
     say("name", sender_text(sender))
     for operation in transaction.body.operations:

@@ -70,6 +70,12 @@ fn a_saved_proof_says_what_else_it_shows_and_a_receipt_shows_nothing_else() {
     assert_eq!(network.ok(&format!("asset balance client/till {EURO} --receipt till"))["available"], "100.00");
     let sentence = "client/till had 100.00 EUR available and 0.00 EUR held (namespace cash, first issuer client)";
     assert_eq!(verify("till")["attested"]["balances"][0]["text"], sentence);
+    if python_is_there() {
+        network.run(&format!("asset balance client/safe {EURO} --receipt safe")).fails(4, "not_found");
+        let said = |file: &str| network.verify_py(&["receipt", file]).expect(0).out;
+        assert_has(&said("till"), "client/till had 100.00 EUR available and 0.00 EUR held (namespace cash");
+        assert_has(&said("safe"), "client/safe had no EUR account");
+    }
     for file in ["adler", "chen", "till"] {
         assert!(["baker", "diaz", "vault"].iter().all(|other| !has_bytes(&network, file, other)), "{file}");
     }
