@@ -80,8 +80,8 @@ pub(crate) enum Command {
     Organisation(organisation::OrganisationCommand),
     /// Manage namespaces and who may write to them: list, add, set writers, remove.
     ///
-    /// A namespace is a separate key space with its own write permissions. All members can read all namespaces. Every
-    /// subcommand except `list` and `show` is a membership change, which administrators must approve.
+    /// A namespace is a separate key space with its own write permissions. All members except hosted ones can read all
+    /// namespaces. Every subcommand except `list` and `show` is a membership change, which administrators must approve.
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
     /// Write, test and install rules, with which every node checks the writes to a namespace.

@@ -40,7 +40,8 @@ pub(crate) enum NamespaceCommand {
     Show(Show),
     /// Add a namespace.
     ///
-    /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
+    /// Every member except a hosted one can read it, and --writers says who may write to it. Needs the
+    /// administrators' approval.
     ///
     /// With --policy, the ledger enforces that policy on every write. This first upgrades the chain's protocol level if
     /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted
