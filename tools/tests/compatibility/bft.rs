@@ -6,8 +6,8 @@ use crate::fixture::Fixture;
 use crate::run::daemon;
 use crate::run::web::python_is_there;
 
-test_fixtures!(nodes_continue_and_finish_the_open_intent, quick: [bft_f633b7d5], full: [bft, bft_b081cb27]);
-test_fixtures!(copies_and_files_open, quick: [bft_f633b7d5], full: [bft, bft_b081cb27]);
+test_fixtures!(nodes_continue_and_finish_the_open_intent, quick: [bft_f633b7d5], full: [bft, bft_b081cb27, bft_45e96403]);
+test_fixtures!(copies_and_files_open, quick: [bft_f633b7d5], full: [bft, bft_b081cb27, bft_45e96403]);
 
 fn nodes_continue_and_finish_the_open_intent(fixture: &Fixture) {
     fixture.replay("killed-verify");

@@ -7,7 +7,7 @@ test_fixtures!(backup_restores_and_rejoins, quick: [cee339a_format_2], full: [ce
 test_fixtures!(
     export_verifies_and_imports,
     quick: [cee339a_format_1],
-    full: [cee339a_format_2, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27]
+    full: [cee339a_format_2, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 
 fn backup_restores_and_rejoins(fixture: &Fixture) {

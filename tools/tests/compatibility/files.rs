@@ -10,17 +10,17 @@ use crate::run::{number, text};
 test_fixtures!(
     genesis_keys_and_configuration_are_read,
     quick: [cee339a_format_1, cee339a_format_2],
-    full: [f71a5ca_paxos, raft_f633b7d5, raft_b081cb27]
+    full: [f71a5ca_paxos, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 test_fixtures!(
     receipts_and_proofs_verify,
     quick: [cee339a_format_1, cee339a_format_2],
-    full: [f71a5ca_paxos, raft_f633b7d5, raft_b081cb27]
+    full: [f71a5ca_paxos, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 test_fixtures!(
     recovery_request_is_shown_and_signed,
     quick: [cee339a_format_2],
-    full: [cee339a_format_1, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27]
+    full: [cee339a_format_1, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 
 fn genesis_keys_and_configuration_are_read(fixture: &Fixture) {

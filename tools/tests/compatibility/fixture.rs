@@ -61,6 +61,10 @@ archives! {
     services_b081cb27 = ("b081cb27-services", 2);
     bft_b081cb27 = ("b081cb27-bft", 3);
     evidence = ("74aa90aa-evidence", 2);
+    raft_45e96403 = ("45e96403-raft", 2);
+    store_5_6_45e96403 = ("45e96403-store-5-6", 2);
+    services_45e96403 = ("45e96403-services", 2);
+    bft_45e96403 = ("45e96403-bft", 3);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.

@@ -169,6 +169,12 @@ mod full_tier {
     }
 
     #[test]
+    #[ignore = "full tier: searches the fixtures of all releases"]
+    fn nodes_and_peers_continue_with_the_journal_and_tables_of_45e96403() {
+        nodes_and_peers_continue("45e96403-journal-settings-tables");
+    }
+
+    #[test]
     #[ignore = "full tier: no room in CI"]
     fn peers_serve_their_segments_with_the_stored_membership() {
         let fixture = crate::fixture::f71a5ca_levels_2_3();

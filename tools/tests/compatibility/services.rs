@@ -11,7 +11,7 @@ use crate::run::words;
 test_fixtures!(
     a_vault_a_gateway_and_a_mirror_continue,
     quick: [services_5be288a],
-    full: [services_f633b7d5, services_b081cb27]
+    full: [services_f633b7d5, services_b081cb27, services_45e96403]
 );
 
 fn a_vault_a_gateway_and_a_mirror_continue(fixture: &Fixture) {

@@ -9,17 +9,17 @@ use crate::run::number;
 test_fixtures!(
     stopped_nodes_open_and_continue,
     quick: [cee339a_format_1],
-    full: [cee339a_format_2, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27]
+    full: [cee339a_format_2, f71a5ca_paxos, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 test_fixtures!(
     killed_nodes_recover_and_continue,
     quick: [f71a5ca_paxos],
-    full: [cee339a_format_1, cee339a_format_2, raft_f633b7d5, raft_b081cb27]
+    full: [cee339a_format_1, cee339a_format_2, raft_f633b7d5, raft_b081cb27, raft_45e96403]
 );
 test_fixtures!(
     store_formats_5_and_6_open_and_continue,
     quick: [store_5_6_f633b7d5],
-    full: [store_5_6, store_5_6_5be288a, store_5_6_b081cb27]
+    full: [store_5_6, store_5_6_5be288a, store_5_6_b081cb27, store_5_6_45e96403]
 );
 
 fn stopped_nodes_open_and_continue(fixture: &Fixture) {
