@@ -13,6 +13,7 @@ mod full_tier {
     use crate::site::{Site, replace_file, surroundings};
 
     const MIB: u64 = 1024 * 1024;
+    const SEGMENT_BLOCKS: u64 = 4;
     const VALUES: u64 = 150;
     const VALUE_BYTES: u64 = 100_000;
     /// How many of the values of a round are not deleted.
@@ -31,7 +32,9 @@ mod full_tier {
                 _ => line,
             });
             let config = Vec::from_iter(lines).join("\n");
-            format!("{config}\n[archive]\nplace = {archive:?}\ninterval_seconds = 1\nsegment_blocks = 4\n")
+            format!(
+                "{config}\n[archive]\nplace = {archive:?}\ninterval_seconds = 1\nsegment_blocks = {SEGMENT_BLOCKS}\n"
+            )
         });
     }
 
@@ -55,10 +58,13 @@ mod full_tier {
     fn prune_all(site: &Site, hour: u64, nodes: &[&str]) {
         let last = number(&site.ok("tx put time value --timeout 60s")["height"]);
         replace_file(&site.path("clock"), &(hour * 3600).to_string());
-        wait_until("the blocks are pruned", || {
-            site.run("tx put time value");
-            nodes.iter().all(|node| deleted_below(&site.log(node)) > last)
-        });
+        // The node refuses the put's expiry until its own clock has moved too.
+        wait_until("a block has the new time", || site.run("tx put time value").code == Some(0));
+        // These complete the archive's segment. More would delay pruning, which waits for a tenth of the kept blocks.
+        for _ in 1..SEGMENT_BLOCKS {
+            site.ok("tx put time value --timeout 60s");
+        }
+        wait_until("the blocks are pruned", || nodes.iter().all(|node| deleted_below(&site.log(node)) > last));
     }
 
     /// The bytes of the tables and blob files in `data`, and the disk space of all its files.
