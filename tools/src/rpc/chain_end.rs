@@ -46,13 +46,9 @@ impl ChainEnd {
         let is_current = catch_up(node).await?;
         let target = header(node, node.status().await?.executed.height).await?;
         let (covering, certified) = await_cover(node, &target).await?;
-        if !is_current {
-            output.warn("the node cannot confirm that it has the newest blocks; see `quipu network status`");
-        } else if covering.is_none() {
-            output.warn("no certificate has come for the node's newest blocks; see `quipu network status`");
-        }
         let certificate = match certified {
             Height::ZERO => None,
+            first if covering.is_some() => await_stored_certificate(node, first).await?,
             first => node.headers(first).await?.map(|batch| batch.certificate),
         };
         let mut height = covering.unwrap_or(target.height);
@@ -61,7 +57,13 @@ impl ChainEnd {
             let executed = node.await_block(certificate.height.previous().unwrap_or_default()).await?;
             height = height.max(certificate.height.min(executed));
         }
-        Ok(Self { height, certificate: certificate.filter(|certificate| certificate.height <= height) })
+        let certificate = certificate.filter(|certificate| certificate.height <= height);
+        if !is_current {
+            output.warn("the node cannot confirm that it has the newest blocks; see `quipu network status`");
+        } else if covering.is_none() || (certified > Height::ZERO && certificate.is_none()) {
+            output.warn("no certificate has come for the node's newest blocks; see `quipu network status`");
+        }
+        Ok(Self { height, certificate })
     }
 
     /// The certificate, if it is that of the block at `height`.
@@ -111,6 +113,18 @@ async fn await_cover(node: &Reader, target: &Header) -> Result<(Option<Height>, 
             return Ok((is_covered.then_some(newest), certified));
         }
         status = node.status().await?;
+    }
+}
+
+/// Waits for the certificate of the block `first` or of a later one, until the timeout passes. A node reports a block as
+/// certified before it has stored the certificate, and serves only stored ones.
+async fn await_stored_certificate(node: &Reader, first: Height) -> Result<Option<Certificate>, ReadError> {
+    let mut backoff = Backoff::new(node.timeout());
+    loop {
+        let batch = node.headers(first).await?;
+        if batch.is_some() || !backoff.wait().await {
+            return Ok(batch.map(|batch| batch.certificate));
+        }
     }
 }
 

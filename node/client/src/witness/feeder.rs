@@ -212,9 +212,17 @@ impl Feeder {
         Err(node_error(format!("it has replaced block {height}")))
     }
 
+    /// Waits for the headers, because a node reports a block as certified before it has stored the certificate.
     async fn headers(&self, first: Height) -> Result<HeaderBatch, FeedError> {
-        let batch = self.reader().headers(first).await.map_err(node_error)?;
-        batch.ok_or_else(|| node_error(format!("it has no certified headers from block {first}")))
+        let mut backoff = Backoff::new(self.timeout);
+        loop {
+            if let Some(batch) = self.reader().headers(first).await.map_err(node_error)? {
+                return Ok(batch);
+            }
+            if !backoff.wait().await {
+                return Err(node_error(format!("it has no certified headers from block {first}")));
+            }
+        }
     }
 
     async fn status(&self) -> Result<NodeStatus, FeedError> {

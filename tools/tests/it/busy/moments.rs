@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 use std::{fs, thread};
 
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, SyncResponse};
 use quipu_crypto::id::Height;
 use quipu_ledger::rule_list::RULES_PREFIX;
 use quipu_testkit::wait_for;
@@ -65,6 +65,30 @@ fn one_round_of_the_feeder_covers_the_acknowledged_writes() {
     let fed = network
         .ok(&format!("witness feed --witnesses witnesses.toml --once --timeout 60s --contact {}", lagging.contact));
     assert!(number(&fed["height"]) >= number(&written["height"]), "{fed}");
+    writer.wait_for_writes(1);
+}
+
+/// A node reports a block as certified before it has stored the certificate.
+#[test]
+fn an_export_and_the_feeder_wait_until_the_node_has_stored_its_certificate() {
+    let network = Network::created(1);
+    network.ok_all(&["network up --detach --witnesses 1", "network stop feeder --kill"]);
+    let writer = keep_busy(network.dir(), "default");
+    let is_stored = AtomicBool::new(false);
+    let slow_disk = Proxy::start(&network, "node1", "client.key", move |request, forward| match forward(request) {
+        // Of any two requests in a row, the first comes too early.
+        ResponseBody::Supply(SyncResponse::Headers(_)) if !is_stored.fetch_not(Ordering::Relaxed) => {
+            ResponseBody::Supply(SyncResponse::Headers(None))
+        }
+        response => response,
+    });
+    let contact = &slow_disk.contact;
+    let written = number(&network.ok("tx put key value")["height"]);
+    let fed = network.ok(&format!("witness feed --witnesses witnesses.toml --once --timeout 60s --contact {contact}"));
+    assert!(number(&fed["height"]) >= written, "{fed}");
+    network.ok(&format!("export {contact} --out chain.export --timeout 60s"));
+    let report = network.ok("verify chain.export --genesis genesis.toml --certified");
+    assert_eq!(report["certified"], report["height"]);
     writer.wait_for_writes(1);
 }
 
