@@ -67,6 +67,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         let logs = ORGANISATIONS.map(|node| consortium.network.running[node].log());
         logs.iter().all(|log| deleted_below(log) > last_old)
     });
+    quipu_testkit::needs_quiet("with hundreds of segments, the checks outlast the careless peer's two minutes");
     consortium.wait_for_status("bank-0", |status| status["ok"] == true);
     wait_until("the segments are spread", || is_spread(&consortium));
 
