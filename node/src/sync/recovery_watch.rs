@@ -38,6 +38,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// From how many of its last memberships a node asks for the proof. A change makes two.
 const MAX_PROOF_STARTS: usize = 7;
+/// The rise in the term that a node takes for a repeat of a recent recovery. An election adds one term. A second
+/// recovery from the same copy exceeds the first one's term only by the milliseconds between the two.
+const REPEATED_RECOVERY_JUMP: u64 = 256;
 /// How many uncertified blocks of the survivor a node fetches to compare the chains.
 const MAX_UNCERTIFIED_BLOCKS: usize = 256;
 
@@ -125,18 +128,20 @@ impl RecoveryWatch {
     /// ones, and no proof starts from those.
     ///
     /// An earlier one with other nodes or administrators would give former keys the power to halt this node. So it counts
-    /// only once a current peer has brought the node to a term that only a recovery reaches.
+    /// only once a current peer has brought the node to a term that suggests a recovery.
     fn proof_starts(&self, latest: &Block) -> Vec<Block> {
         let store = &self.store;
-        let has_jumped = self.status.get().term >= store.tip().term.plus(RECOVERY_TERM_JUMP);
         let has_same_keys = |block: &Block| {
             let pair = block.membership().zip(latest.membership());
             pair.is_some_and(|(old, new)| old.nodes == new.nodes && old.organisations == new.organisations)
         };
         let earlier =
             |block: &Block| store.block(store.header(block.header().height.previous()?).ok()??.membership).ok()?;
-        let blocks = std::iter::successors(Some(latest.clone()), earlier).take(MAX_PROOF_STARTS);
-        blocks.take_while(|block| has_jumped || has_same_keys(block)).collect()
+        let blocks = Vec::from_iter(std::iter::successors(Some(latest.clone()), earlier).take(MAX_PROOF_STARTS));
+        let has_recovery = blocks.iter().any(|block| block.recovery().is_some());
+        let jump = if has_recovery { REPEATED_RECOVERY_JUMP } else { RECOVERY_TERM_JUMP };
+        let has_jumped = self.status.get().term >= store.tip().term.plus(jump);
+        blocks.into_iter().take_while(|block| has_jumped || has_same_keys(block)).collect()
     }
 
     /// If `is_urgent`, a proof ends the wait for the peers that are not connected.

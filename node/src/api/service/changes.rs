@@ -13,10 +13,11 @@ use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature;
+use quipu_ledger::block::Items;
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Level, system_namespace};
 use quipu_ledger::members::{Members, Signer};
-use quipu_ledger::membership::{Membership, Node, SignedRequest};
+use quipu_ledger::membership::{Membership, MembershipRecord, Node, SignedRequest};
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{ReadView, StoreError};
 use tokio::sync::oneshot;
@@ -83,6 +84,10 @@ impl ClientService {
         if !self.read_store(|| self.is_last_membership(expected))? || !is_approved(signed, before) {
             return Ok(None);
         }
+        // A refusal would be false: the change has begun, and takes effect once its block is committed.
+        if self.read_store(|| self.has_begun(signed))? {
+            return Ok(None);
+        }
         if let Some(objection) =
             self.read_store(|| undone_edit(&self.store.view()?, &members, after, self.has_edits()))?
         {
@@ -97,6 +102,18 @@ impl ClientService {
     fn is_last_membership(&self, height: Height) -> Result<bool, StoreError> {
         let executed = self.store.header(self.store.view()?.height())?;
         Ok(executed.is_some_and(|header| header.membership == height))
+    }
+
+    /// Whether the last membership block in this node's log, committed or not, results from `signed`.
+    fn has_begun(&self, signed: &SignedRequest) -> Result<bool, StoreError> {
+        let Some(tip) = self.store.header(self.store.tip().height)? else { return Ok(false) };
+        let Some(block) = self.store.block(tip.membership)? else { return Ok(false) };
+        let Items::Membership(record) = &block.body().items else { return Ok(false) };
+        Ok(match record.as_ref() {
+            MembershipRecord::Joint { request, .. } => request.request.hash() == signed.request.hash(),
+            MembershipRecord::Final { request, .. } => *request == signed.request.hash(),
+            MembershipRecord::Genesis(_) | MembershipRecord::Recovery { .. } => false,
+        })
     }
 
     fn has_edits(&self) -> bool {

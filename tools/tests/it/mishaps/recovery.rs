@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use quipu_genesis::GenesisDocument;
+use quipu_ledger::block::BFT_HEADER_VERSION;
 use quipu_testkit::{wait_for, wait_until};
 
 use super::{contact, local_value, public_file, value_at};
@@ -69,7 +71,18 @@ fn a_kept_node_that_was_ahead_of_the_survivor_serves_none_of_its_blocks_and_halt
 
 #[test]
 fn a_kept_node_halts_after_a_second_recovery_from_the_same_copy() {
-    let mut network = Network::found(&["acme", "bank", "city", "dune"]);
+    recover_twice_from_the_same_copy(&[]);
+}
+
+/// The survivor is then so far ahead that it shows the kept node no certificate of a conflicting block.
+#[test]
+fn a_kept_node_halts_after_a_second_recovery_from_the_same_copy_of_a_busy_bft_chain() {
+    let _writes = quipu_testkit::beside_writes();
+    recover_twice_from_the_same_copy(&["--engine", "bft"]);
+}
+
+fn recover_twice_from_the_same_copy(genesis_options: &[&str]) {
+    let mut network = Network::found_with(&["acme", "bank", "city", "dune"], genesis_options);
     network.ok("tx put owner first --wait certified --timeout 60s");
     wait_until("bank has the first value", || local_value(&network, "bank", "owner").is_some());
     ["acme", "city", "dune"].iter().for_each(|name| network.stop(name));
@@ -223,7 +236,24 @@ fn a_superseded_recovery_does_not_halt_a_node_that_the_later_one_has_kept() {
 
 #[test]
 fn a_recovery_frees_a_chain_whose_rotation_cannot_complete() {
-    let mut network = Network::found(&["acme"]);
+    free_a_stuck_rotation(Network::found(&["acme"]));
+}
+
+/// The node restarts before it has committed the change, and the command then sends the request again.
+#[test]
+fn a_recovery_frees_a_bft_chain_whose_rotation_cannot_complete() {
+    let mut network = Network::prepare(&["acme"], &[]);
+    // `genesis new` would insist on four voters.
+    let mut genesis = GenesisDocument::read(&network.path("genesis.toml")).unwrap();
+    genesis.format = BFT_HEADER_VERSION;
+    genesis.approvals.clear();
+    network.write("genesis.toml", genesis.to_toml());
+    network.run("genesis sign genesis.toml --key acme.key").expect(0);
+    network.start("acme");
+    free_a_stuck_rotation(network);
+}
+
+fn free_a_stuck_rotation(mut network: Network) {
     network.ok("tx put before yes --wait certified");
     network.daemon("rotate --dir acme").expect(0);
     network.ok("node rotate acme acme/node.next.pub.toml --administrator acme.key --sign rotation");
