@@ -150,11 +150,11 @@ async fn await_outcome(
             Some((request, false)) if request == hash => last_rejection = None,
             _ if height > before => return Err(overtaken_error(height)),
             _ => match send(remaining).await {
-                Ok(temporary) => last_rejection = temporary,
                 // A leader that was not ready may be holding this request until it is.
-                Err(_) if is_cut_short(&last_rejection) => {
+                sent if is_unanswered(&sent) && is_cut_short(&last_rejection) => {
                     last_rejection = last_rejection.filter(|it| it.code != "not_yet");
                 }
+                Ok(temporary) => last_rejection = temporary,
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
                 Err(failure) => match read(remaining).await {
                     Ok((height, _)) if height <= before => return Err(failure),
@@ -164,6 +164,14 @@ async fn await_outcome(
             },
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a send has failed, or was a round on a BFT chain in which no voter accepted or refused the request.
+fn is_unanswered(sent: &Result<Option<CliError>, CliError>) -> bool {
+    match sent {
+        Ok(rejection) => rejection.as_ref().is_some_and(|it| it.code == "unresolved"),
+        Err(_) => true,
     }
 }
 
@@ -222,6 +230,22 @@ mod tests {
         };
         let send = async |_| Ok(Some(CliError::general("behind", "not yet")));
         let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
+        let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
+        assert_eq!(followed.unwrap_err().code, "behind");
+    }
+
+    #[test]
+    fn a_bft_round_that_the_deadline_cuts_short_does_not_hide_the_last_refusal() {
+        let mut sends = 0..;
+        let send = async |left| {
+            if sends.next() == Some(0) {
+                return Ok(Some(CliError::general("behind", "not yet")));
+            }
+            sleep(left).await;
+            Ok(Some(unresolved_error()))
+        };
+        let read = async |_| Ok((Height(0), None));
+        let until = Instant::now().checked_add(Duration::from_secs(2)).unwrap();
         let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
         assert_eq!(followed.unwrap_err().code, "behind");
     }
