@@ -160,7 +160,8 @@ fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
     assert!(down["witnesses"].rows().iter().all(|it| it["pid"].is_null()));
     net.ok("export node1 --out export");
     net.ok("archive create node1 --to archive");
-    let [report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
+    // The node's directory may end with an uncommitted block, which the export lacks.
+    let [_, report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
     let expect = |hash: &Value| format!("export --expect {}:{}", text(&report["height"]), text(hash));
     check(&expect(&report["tip"]));
     net.run(&verify(&expect(&highest["hash"]))).fails(3, "verification_failed");

@@ -23,6 +23,7 @@ pub(super) const SKIPPED: &[(&str, &str)] = &[
     ("engines::", "they switch between Raft and Paxos"),
     ("bft::", "they choose their own engines"),
     ("every_operation_works_in_any_order", "they choose their own engines"),
+    ("every_mishap_has_a_way_out", "they choose their own engines"),
     ("killed_paxos_nodes", "it repeats another test on Paxos"),
 ];
 
