@@ -131,6 +131,7 @@ fn cut_the_log(dir: &Path, bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers() {
+    quipu_testkit::needs_quiet("the end of the log must hold acknowledged blocks");
     let (mut network, client, _) = start_written(3, 10).await;
     network.converged(&client).await;
     network.kill(2);
@@ -168,6 +169,7 @@ async fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_does_not_start_without_what_it_acknowledged() {
+    quipu_testkit::needs_quiet("the end of the log must hold acknowledged blocks");
     let (mut network, client, _) = start_written(1, 10).await;
     network.kill(0);
     let dir = network.dir(0);
