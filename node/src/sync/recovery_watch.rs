@@ -61,6 +61,15 @@ enum Suspects {
     Unconnected,
 }
 
+/// The peers whose proof from a membership block is believed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Provers {
+    /// The nodes of that membership, and the contacts.
+    Any,
+    /// Only its nodes that have the same key in this node's latest membership.
+    CurrentNodes,
+}
+
 /// What one peer has proven about its chain.
 #[derive(Clone, Copy)]
 struct Proven {
@@ -128,8 +137,9 @@ impl RecoveryWatch {
     /// ones, and no proof starts from those.
     ///
     /// An earlier one with other nodes or administrators would give former keys the power to halt this node. So it counts
-    /// only once a current peer has brought the node to a term that suggests a recovery.
-    fn proof_starts(&self, latest: &Block) -> Vec<Block> {
+    /// only once a current peer has brought the node to a term that only a recovery reaches. Elections can reach the
+    /// term of a repeated recovery too, so at that term only the current nodes are believed.
+    fn proof_starts(&self, latest: &Block) -> Vec<(Block, Provers)> {
         let store = &self.store;
         let has_same_keys = |block: &Block| {
             let pair = block.membership().zip(latest.membership());
@@ -138,10 +148,21 @@ impl RecoveryWatch {
         let earlier =
             |block: &Block| store.block(store.header(block.header().height.previous()?).ok()??.membership).ok()?;
         let blocks = Vec::from_iter(std::iter::successors(Some(latest.clone()), earlier).take(MAX_PROOF_STARTS));
-        let has_recovery = blocks.iter().any(|block| block.recovery().is_some());
-        let jump = if has_recovery { REPEATED_RECOVERY_JUMP } else { RECOVERY_TERM_JUMP };
-        let has_jumped = self.status.get().term >= store.tip().term.plus(jump);
-        blocks.into_iter().take_while(|block| has_jumped || has_same_keys(block)).collect()
+        let has_jumped = |jump| self.status.get().term >= store.tip().term.plus(jump);
+        let may_be_repeated =
+            has_jumped(REPEATED_RECOVERY_JUMP) && blocks.iter().any(|block| block.recovery().is_some());
+        let mut starts = Vec::new();
+        let mut provers = Provers::Any;
+        for block in blocks {
+            if !has_same_keys(&block) && !has_jumped(RECOVERY_TERM_JUMP) {
+                if !may_be_repeated {
+                    break;
+                }
+                provers = Provers::CurrentNodes;
+            }
+            starts.push((block, provers));
+        }
+        starts
     }
 
     /// If `is_urgent`, a proof ends the wait for the peers that are not connected.
@@ -156,13 +177,18 @@ impl RecoveryWatch {
             |slot: Option<Slot>| suspects == Suspects::All || slot.is_some_and(|it| !self.is_connected(it));
         let mut proofs = BTreeMap::new();
         let mut silent = Vec::new();
-        for start in self.proof_starts(&latest) {
+        for (start, provers) in self.proof_starts(&latest) {
             let nodes = start.membership()?;
             let endpoint = |slot: Option<Slot>| {
                 let node = slot.and_then(|slot| nodes.node(slot));
                 node.map(|node| (node.key, node.address.clone()))
             };
             let mut sources = self.query.sources(&start);
+            if provers == Provers::CurrentNodes {
+                let current = &latest.membership()?.nodes;
+                let is_current = |key| current.iter().any(|node| node.key == key);
+                sources.retain(|(slot, _)| endpoint(*slot).is_some_and(|(key, _)| is_current(key)));
+            }
             // A peer that is silent is asked again only if an earlier membership has another key or address for it.
             sources.retain(|(slot, _)| {
                 is_suspect(*slot) && !proofs.contains_key(slot) && !silent.contains(&endpoint(*slot))

@@ -85,6 +85,7 @@ fn recover_twice_from_the_same_copy(genesis_options: &[&str]) {
     let mut network = Network::found_with(&["acme", "bank", "city", "dune"], genesis_options);
     network.ok("tx put owner first --wait certified --timeout 60s");
     wait_until("bank has the first value", || local_value(&network, "bank", "owner").is_some());
+    wait_until("dune has the first value", || local_value(&network, "dune", "owner").is_some());
     ["acme", "city", "dune"].iter().for_each(|name| network.stop(name));
     // Whichever of the two is ahead survives, so that the other one can follow it.
     network.stop("bank");
@@ -103,6 +104,10 @@ fn recover_twice_from_the_same_copy(genesis_options: &[&str]) {
     recover(&mut network, survivor, &keep, BOTH);
     fs::remove_dir_all(network.path(".cache")).ok();
     network.ok("tx put owner current --wait certified --timeout 60s");
+    // A former node's own recovery has the highest term. The kept node must not believe that it was removed.
+    fs::remove_file(network.path("recovery")).unwrap();
+    recover(&mut network, "dune", "", BOTH);
+    wait_until("dune continues its chain", || value_at(&public_file(&network, "dune").address, "owner").is_some());
     // The survivor has signed both chains, so its certificate may reach the node before the proof does.
     let log = halts_without_serving(&mut network, kept, "lost");
     assert!(log.contains(DISCARDED) || log.contains("has signed a different block"), "{log}");
