@@ -57,6 +57,8 @@ pub(super) async fn await_stable_membership(
     }
 }
 
+const UNANSWERED_HINT: &str = "the last attempt got no answer in time, so the change may still take effect";
+
 /// Sends a request to the current nodes until its outcome is known, resending it after a leader change. Returns the
 /// height at which it took effect, or `None` if the change removed the session's key before that could be read.
 pub(super) async fn submit_change(
@@ -150,9 +152,10 @@ async fn await_outcome(
             Some((request, false)) if request == hash => last_rejection = None,
             _ if height > before => return Err(overtaken_error(height)),
             _ => match send(remaining).await {
-                // A leader that was not ready may be holding this request until it is.
+                // A leader that was not ready may be holding this request until it is. So may one that is busy now.
                 sent if is_unanswered(&sent) && is_cut_short(&last_rejection) => {
-                    last_rejection = last_rejection.filter(|it| it.code != "not_yet");
+                    let reason = last_rejection.filter(|it| it.code != "not_yet");
+                    last_rejection = reason.map(|it| it.add_hint(UNANSWERED_HINT));
                 }
                 Ok(temporary) => last_rejection = temporary,
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
@@ -247,7 +250,8 @@ mod tests {
         let read = async |_| Ok((Height(0), None));
         let until = Instant::now().checked_add(Duration::from_secs(2)).unwrap();
         let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
-        assert_eq!(followed.unwrap_err().code, "behind");
+        let failure = followed.unwrap_err();
+        assert_eq!((&*failure.code, &*failure.hint), ("behind", UNANSWERED_HINT));
     }
 
     #[test]
