@@ -258,17 +258,40 @@ fn a_recovery_frees_a_bft_chain_whose_rotation_cannot_complete() {
     free_a_stuck_rotation(network);
 }
 
-fn free_a_stuck_rotation(mut network: Network) {
-    network.ok("tx put before yes --wait certified");
+/// Rotates the node to a key that it loses in the middle of the change. Returns whether the change has begun.
+///
+/// The node restarts as soon as it has the change's block. On a BFT chain it drops that block if it has not voted for
+/// it by then, and rightly refuses the repeated request. Then this undoes the attempt.
+fn rotate_to_a_lost_key(network: &mut Network) -> bool {
     network.daemon("rotate --dir acme").expect(0);
     network.ok("node rotate acme acme/node.next.pub.toml --administrator acme.key --sign rotation");
     // The node has checked the key for that command. With the same inode and time, it does not see the file change.
     let next = network.path("acme/node.next.key");
     let modified = next.metadata().unwrap().modified().unwrap();
-    network.ok("key generate other.key");
     fs::write(&next, network.read("other.key")).unwrap();
     File::options().write(true).open(&next).unwrap().set_modified(modified).unwrap();
-    network.run("request send rotation --timeout 3s").expect(5);
+    let sent = network.run("request send rotation --timeout 3s");
+    if sent.code != Some(6) {
+        sent.expect(5);
+        return true;
+    }
+
+    assert_has(&sent.error().1, "node 'acme' does not have the key");
+    // A refusal is true only if the chain goes on with the old key.
+    network.ok("tx put refused yes --wait certified");
+    network.ok("doctor acme");
+    network.stop("acme");
+    for file in ["acme/node.next.key", "acme/node.next.pub.toml", "rotation"] {
+        fs::remove_file(network.path(file)).unwrap();
+    }
+    network.start("acme");
+    false
+}
+
+fn free_a_stuck_rotation(mut network: Network) {
+    network.ok("tx put before yes --wait certified");
+    network.ok("key generate other.key");
+    wait_until("the rotation begins", || rotate_to_a_lost_key(&mut network));
 
     wait_until("doctor finds the fault", || network.run("doctor acme").code == Some(1));
     // The node may have restarted before it executed the change, so its own report must not depend on that.
