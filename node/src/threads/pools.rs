@@ -3,9 +3,17 @@
 
 use std::io;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use quipu_ledger::store::{plan_for_cores, planned_cores};
 use tokio::runtime::{Builder, Runtime};
+
+/// How long the QUIC runtime keeps an idle thread that it has started for a blocking read of the store.
+///
+/// Tokio wakes its idle threads in turn, so it keeps as many as there are reads in this time. With its default of 10 s, a
+/// few reads a second would keep all threads of the largest burst. A limit on their number would be wrong here, because
+/// slow reads could then take every thread, and the same runtime carries the messages of consensus.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(200);
 
 /// Applies the setting `cores`, of which 0 keeps the default.
 pub(crate) fn plan(cores: u16) {
@@ -15,7 +23,11 @@ pub(crate) fn plan(cores: u16) {
 /// Also starts the runtime of the QUIC connections.
 pub(crate) fn plan_and_start_runtime(cores: u16) -> io::Result<Runtime> {
     plan(cores);
-    Builder::new_multi_thread().worker_threads(network_threads()).enable_all().build()
+    Builder::new_multi_thread()
+        .worker_threads(network_threads())
+        .thread_keep_alive(IDLE_THREAD_LIFETIME)
+        .enable_all()
+        .build()
 }
 
 /// The threads that verify signatures: half of the cores, which leaves the rest for execution, the log and the network.
@@ -34,5 +46,48 @@ fn network_threads() -> usize {
     match planned_cores() {
         ..=2 => 1,
         cores => (cores / 4).clamp(2, 16),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::OnceCell;
+    use std::sync::{Arc, Barrier};
+
+    use quipu_testkit::wait_until;
+    use tokio::task::block_in_place;
+
+    use super::*;
+
+    const BURST: usize = 128;
+
+    thread_local! {
+        /// Dropped when the thread exits.
+        static ALIVE: OnceCell<Arc<()>> = const { OnceCell::new() };
+    }
+
+    #[test]
+    fn the_threads_of_a_burst_of_reads_exit_under_a_steady_load() {
+        let runtime = plan_and_start_runtime(0).unwrap();
+        let alive = Arc::new(());
+        let all_reading = Arc::new(Barrier::new(BURST));
+        let burst = Vec::from_iter((0..BURST).map(|_| {
+            let alive = Arc::clone(&alive);
+            let all_reading = Arc::clone(&all_reading);
+            runtime.spawn(async move {
+                ALIVE.with(|cell| cell.set(alive)).unwrap();
+                block_in_place(|| all_reading.wait());
+            })
+        }));
+        runtime.block_on(futures_util::future::try_join_all(burst)).unwrap();
+
+        runtime.spawn(async {
+            loop {
+                block_in_place(|| std::thread::sleep(Duration::from_millis(20)));
+                tokio::task::yield_now().await;
+            }
+        });
+        wait_until("most threads have exited", || Arc::strong_count(&alive) < BURST / 4);
+        runtime.shutdown_background();
     }
 }
