@@ -1,7 +1,8 @@
 //! The files that this command has read, so that a key is never published as a value, and no output replaces an input.
 
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
@@ -19,7 +20,10 @@ pub(crate) enum Role {
 /// Device and inode, which are the same for every path to a file or a pipe.
 pub(crate) type FileId = (u64, u64);
 
-static USED: Mutex<Vec<(FileId, Role)>> = Mutex::new(Vec::new());
+/// The role of each file, and the path by which the command has read it.
+type UsedFiles = BTreeMap<FileId, (Role, PathBuf)>;
+
+static USED: Mutex<UsedFiles> = Mutex::new(BTreeMap::new());
 
 pub(crate) fn id(path: &Path) -> Option<FileId> {
     path.metadata().ok().map(|file| (file.dev(), file.ino()))
@@ -28,13 +32,12 @@ pub(crate) fn id(path: &Path) -> Option<FileId> {
 /// Records that the command is about to read `path`. Fails if it has used that file or pipe in the other role.
 pub(crate) fn record(path: &Path, role: Role) -> Result<&Path, CliError> {
     let is_stdin = path == "-" && role == Role::Data;
-    let Some(id) = id(if is_stdin { Path::new("/dev/stdin") } else { path }) else {
-        return Ok(path);
-    };
+    let source = if is_stdin { Path::new("/dev/stdin") } else { path };
+    let Some(id) = id(source) else { return Ok(path) };
     let mut used = USED.lock();
-    match used.iter().find(|(known, _)| *known == id) {
-        None => used.push((id, role)),
-        Some((_, first)) if *first == role => {}
+    match role_of(&used, id) {
+        None => drop(used.insert(id, (role, source.to_owned()))),
+        Some(first) if first == role => {}
         Some(_) => {
             let name = if is_stdin { Path::new("standard input") } else { path };
             let text = format!("{} is the source of both a secret key and other input", name.display());
@@ -45,5 +48,38 @@ pub(crate) fn record(path: &Path, role: Role) -> Result<&Path, CliError> {
 }
 
 pub(crate) fn contains(path: &Path) -> bool {
-    id(path).is_some_and(|id| USED.lock().iter().any(|(known, _)| *known == id))
+    id(path).is_some_and(|id| role_of(&USED.lock(), id).is_some())
+}
+
+/// A file counts only while it is still at its path. A gateway outlives the files that it has read, and the file system
+/// gives their inodes to new files.
+fn role_of(used: &UsedFiles, file: FileId) -> Option<Role> {
+    let (role, path) = used.get(&file)?;
+    (id(path) == Some(file)).then_some(*role)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use quipu_ledger::atomic_file::replace;
+
+    use super::*;
+
+    #[test]
+    fn a_file_keeps_its_role_under_every_name_until_it_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let [genesis, key] = ["genesis.toml", "member.key"].map(|name| dir.path().join(name));
+        replace(&genesis, b"first").unwrap();
+        record(&genesis, Role::Data).unwrap();
+        fs::hard_link(&genesis, &key).unwrap();
+        assert!(contains(&key));
+        assert!(record(&key, Role::Key).unwrap_err().message.contains("both a secret key and other input"));
+
+        // Now the key has the inode that the genesis had, as if the file system had reused it.
+        replace(&genesis, b"second").unwrap();
+        assert!(!contains(&key));
+        record(&key, Role::Key).unwrap();
+        assert!(record(&key, Role::Data).is_err());
+    }
 }
