@@ -49,7 +49,8 @@ impl Ledger for PausingLedger {
 fn a_segment_that_a_longer_one_replaces_during_the_check_is_not_missing() {
     let _writes = quipu_testkit::beside_writes();
     let mut consortium = Consortium::found(&["acme", "bank"]);
-    consortium.start("acme-0", ROOMY);
+    // With short segments, the background writes would add them faster than a busy machine archives them.
+    consortium.start_with("acme-0", &format!("--max-size {ROOMY} --segment-blocks 1024"));
     consortium.wait_for_status("acme-0", |_| true);
     let grow = |key: &str| {
         consortium.put(key);
