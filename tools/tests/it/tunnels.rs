@@ -198,8 +198,10 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     hosts.run("client", "node rotate b b/node.next.pub.toml --timeout 60s").expect(0);
     daemon(hosts.site.dir(), &["rotate", "--dir", "a"]).expect(0);
     hosts.run("client", "node rotate a a/node.next.pub.toml --timeout 60s").expect(0);
-    // A client that has only the genesis meets a new key at the end of its tunnel.
-    std::fs::remove_dir_all(hosts.site.path(".cache")).unwrap();
+    // A client that has only the genesis meets a new key at the end of its tunnel. The commands above have saved a
+    // membership only if they happened to meet a new key too.
+    std::fs::remove_dir_all(hosts.site.path(".cache")).ok();
+    assert!(!hosts.site.path(".cache").exists());
     hosts.run("client", PUT).expect(0);
     wait_until("doctor shows the route", || {
         let checks: serde_json::Value = serde_json::from_str(&doctor("b")).unwrap();

@@ -172,9 +172,9 @@ fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
 fn a_rewritten_history_is_not_cosigned(net: &Network) {
     fs::remove_dir_all(net.path("node1")).unwrap();
     fs::rename(net.path(".old"), net.path("node1")).unwrap();
-    // On BFT the client has saved a membership of the first history, and would itself refuse the second.
+    // On BFT the client may have saved a membership of the first history, and would itself refuse the second.
     if quipu_testkit::is_bft() {
-        fs::remove_dir_all(net.path(".cache")).unwrap();
+        fs::remove_dir_all(net.path(".cache")).ok();
     }
     // A witness that cannot start does not keep the others down.
     fs::remove_file(net.path("witness1/data/head")).unwrap();
