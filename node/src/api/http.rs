@@ -58,7 +58,7 @@ use axum::routing::{get, post};
 use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower_http::cors::{AllowOrigin, CorsLayer};
@@ -89,6 +89,7 @@ use crate::server::credentials::Credentials;
 use crate::server::listener::{self, bind_listener, connection_limit};
 use crate::server::problem::{Problem, WRONG_METHOD};
 use crate::threads::panics::guard_task;
+use crate::threads::pools::start_http_runtime;
 
 /// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
 const MAX_BLOCKING_THREADS: usize = 16;
@@ -245,14 +246,8 @@ impl HttpServer {
         let credentials = credentials.map_or_else(|| Credentials::load(dir, settings), Ok)?;
         // Reads that wait for the archive must not use up the threads for local reads.
         let archive_threads = if service.store.has_archive() { MAX_WAITING_READS } else { 0 };
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(crate::threads::pools::http_threads())
-            .max_blocking_threads(MAX_BLOCKING_THREADS.saturating_add(archive_threads))
-            .thread_name("http")
-            .on_thread_start(crate::threads::priority::yield_to_writes)
-            .enable_all()
-            .build()
-            .map_err(HttpError::Threads)?;
+        let runtime =
+            start_http_runtime(MAX_BLOCKING_THREADS.saturating_add(archive_threads)).map_err(HttpError::Threads)?;
         let context = runtime.enter();
         let (address, listener) = match bind_listener(settings.listen) {
             Ok(bound) => bound,

@@ -8,11 +8,13 @@ use std::time::Duration;
 use quipu_ledger::store::{plan_for_cores, planned_cores};
 use tokio::runtime::{Builder, Runtime};
 
-/// How long the QUIC runtime keeps an idle thread that it has started for a blocking read of the store.
+use super::priority;
+
+/// How long a runtime keeps an idle thread that it has started for a blocking read of the store.
 ///
 /// Tokio wakes its idle threads in turn, so it keeps as many as there are reads in this time. With its default of 10 s, a
-/// few reads a second would keep all threads of the largest burst. A limit on their number would be wrong here, because
-/// slow reads could then take every thread, and the same runtime carries the messages of consensus.
+/// few reads a second would keep all threads of the largest burst. The QUIC runtime must not limit their number instead,
+/// because slow reads could then take every thread, and it also carries the messages of consensus.
 const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(200);
 
 /// Applies the setting `cores`, of which 0 keeps the default.
@@ -30,13 +32,25 @@ pub(crate) fn plan_and_start_runtime(cores: u16) -> io::Result<Runtime> {
         .build()
 }
 
+/// Starts the runtime of the HTTP API, on which at most `blocking_threads` requests wait for the store at the same time.
+pub(crate) fn start_http_runtime(blocking_threads: usize) -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(http_threads())
+        .max_blocking_threads(blocking_threads)
+        .thread_keep_alive(IDLE_THREAD_LIFETIME)
+        .thread_name("http")
+        .on_thread_start(priority::yield_to_writes())
+        .enable_all()
+        .build()
+}
+
 /// The threads that verify signatures: half of the cores, which leaves the rest for execution, the log and the network.
 pub(crate) fn signature_threads() -> usize {
     planned_cores().div_ceil(2)
 }
 
 /// The worker threads of the HTTP API.
-pub(crate) fn http_threads() -> usize {
+fn http_threads() -> usize {
     (planned_cores() / 4).clamp(2, 16)
 }
 
@@ -52,6 +66,7 @@ fn network_threads() -> usize {
 #[cfg(test)]
 mod tests {
     use std::cell::OnceCell;
+    use std::collections::BTreeSet;
     use std::sync::{Arc, Barrier};
 
     use quipu_testkit::wait_until;
@@ -66,28 +81,44 @@ mod tests {
         static ALIVE: OnceCell<Arc<()>> = const { OnceCell::new() };
     }
 
-    #[test]
-    fn the_threads_of_a_burst_of_reads_exit_under_a_steady_load() {
-        let runtime = plan_and_start_runtime(0).unwrap();
-        let alive = Arc::new(());
+    /// Blocks `BURST` threads at the same time, and returns what `look` gives on each.
+    fn burst<T: Send + 'static>(runtime: &Runtime, look: impl Fn() -> T + Clone + Send + 'static) -> Vec<T> {
         let all_reading = Arc::new(Barrier::new(BURST));
-        let burst = Vec::from_iter((0..BURST).map(|_| {
-            let alive = Arc::clone(&alive);
+        let reads = Vec::from_iter((0..BURST).map(|_| {
+            let look = look.clone();
             let all_reading = Arc::clone(&all_reading);
             runtime.spawn(async move {
-                ALIVE.with(|cell| cell.set(alive)).unwrap();
+                let seen = look();
                 block_in_place(|| all_reading.wait());
+                seen
             })
         }));
-        runtime.block_on(futures_util::future::try_join_all(burst)).unwrap();
+        runtime.block_on(futures_util::future::try_join_all(reads)).unwrap()
+    }
 
-        runtime.spawn(async {
-            loop {
-                block_in_place(|| std::thread::sleep(Duration::from_millis(20)));
-                tokio::task::yield_now().await;
-            }
-        });
-        wait_until("most threads have exited", || Arc::strong_count(&alive) < BURST / 4);
-        runtime.shutdown_background();
+    #[test]
+    fn the_threads_of_a_burst_of_reads_exit_under_a_steady_load() {
+        for runtime in [plan_and_start_runtime(0).unwrap(), start_http_runtime(BURST).unwrap()] {
+            let alive = Arc::new(());
+            let held = Arc::clone(&alive);
+            burst(&runtime, move || ALIVE.with(|cell| cell.set(Arc::clone(&held))).unwrap());
+
+            runtime.spawn(async {
+                loop {
+                    block_in_place(|| std::thread::sleep(Duration::from_millis(20)));
+                    tokio::task::yield_now().await;
+                }
+            });
+            wait_until("most threads have exited", || Arc::strong_count(&alive) < BURST / 4);
+            runtime.shutdown_background();
+        }
+    }
+
+    /// A worker that blocks starts its successor, which inherits its nice value.
+    #[test]
+    fn all_http_threads_are_five_nice_levels_below_the_node() {
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let runtime = start_http_runtime(BURST).unwrap();
+        assert_eq!(BTreeSet::from_iter(burst(&runtime, nice)), BTreeSet::from([(nice() + 5).min(19)]));
     }
 }
