@@ -175,6 +175,7 @@ fn a_rewritten_history_is_not_cosigned(net: &Network) {
     // On BFT the client may have saved a membership of the first history, and would itself refuse the second.
     if quipu_testkit::is_bft() {
         fs::remove_dir_all(net.path(".cache")).ok();
+        assert!(!net.path(".cache").exists());
     }
     // A witness that cannot start does not keep the others down.
     fs::remove_file(net.path("witness1/data/head")).unwrap();

@@ -263,6 +263,7 @@ fn a_recovery_frees_a_bft_chain_whose_rotation_cannot_complete() {
 /// The node restarts as soon as it has the change's block. On a BFT chain it drops that block if it has not voted for
 /// it by then, and rightly refuses the repeated request. Then this undoes the attempt.
 fn rotate_to_a_lost_key(network: &mut Network) -> bool {
+    let is_bft = GenesisDocument::read(&network.path("genesis.toml")).unwrap().format == BFT_HEADER_VERSION;
     network.daemon("rotate --dir acme").expect(0);
     network.ok("node rotate acme acme/node.next.pub.toml --administrator acme.key --sign rotation");
     // The node has checked the key for that command. With the same inode and time, it does not see the file change.
@@ -271,7 +272,7 @@ fn rotate_to_a_lost_key(network: &mut Network) -> bool {
     fs::write(&next, network.read("other.key")).unwrap();
     File::options().write(true).open(&next).unwrap().set_modified(modified).unwrap();
     let sent = network.run("request send rotation --timeout 3s");
-    if sent.code != Some(6) {
+    if !is_bft || sent.code != Some(6) {
         sent.expect(5);
         return true;
     }
