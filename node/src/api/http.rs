@@ -91,7 +91,7 @@ use crate::server::problem::{Problem, WRONG_METHOD};
 use crate::threads::panics::guard_task;
 use crate::threads::pools::start_http_runtime;
 
-/// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
+/// Maximum number of blocking threads. With the workers, it bounds the requests that wait for the disk at the same time.
 const MAX_BLOCKING_THREADS: usize = 16;
 /// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
 /// normally complete and stored soon after its block.

@@ -32,7 +32,8 @@ pub(crate) fn plan_and_start_runtime(cores: u16) -> io::Result<Runtime> {
         .build()
 }
 
-/// Starts the runtime of the HTTP API, on which at most `blocking_threads` requests wait for the store at the same time.
+/// Starts the runtime of the HTTP API, which has up to `blocking_threads` threads besides its workers. While all of both
+/// kinds wait for the store, the API pauses.
 pub(crate) fn start_http_runtime(blocking_threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(http_threads())

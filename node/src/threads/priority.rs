@@ -4,7 +4,7 @@
 //! need, and on a busy machine such a thread can wait seconds for a CPU while it holds one. It gets a seventieth of an
 //! ordinary thread's share. The HTTP threads do read the store, so they are lowered only to a third of that share.
 
-use rustix::process::{getpriority_process, nice, setpriority_process};
+use rustix::process::{getpriority_process, setpriority_process};
 
 /// The nice value of the lowest scheduling priority.
 const LOWEST_PRIORITY: i32 = 19;
@@ -13,7 +13,7 @@ const READER_INCREMENT: i32 = 5;
 
 /// Gives the calling thread, and no other, the lowest scheduling priority.
 pub fn lower_thread_priority() {
-    log_failure(nice(LOWEST_PRIORITY).map(drop));
+    log_failure(setpriority_process(None, LOWEST_PRIORITY));
 }
 
 /// Returns a function that lets consensus and execution run before the thread that calls it, which may use the store.
