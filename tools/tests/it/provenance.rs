@@ -98,6 +98,7 @@ fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
 
 #[test]
 fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
+    quipu_testkit::needs_quiet("it expects each of its transactions alone in a block");
     let node = Node::up();
     let writes = write_under_changing_names(&node);
     let history = node.network.ok("history parcel");

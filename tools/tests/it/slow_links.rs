@@ -94,8 +94,10 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
     let catch_up = || {
         let leader = site.status().swap_remove(0);
         wait_until("the follower has the leader's blocks", || {
-            let follower = &site.status()[1];
-            follower["role"] == "learner" && number(&follower["height"]) >= number(&leader["height"])
+            // If no node sends the membership in time, the status lists only those of the genesis.
+            site.status().get(1).is_some_and(|follower| {
+                follower["role"] == "learner" && number(&follower["height"]) >= number(&leader["height"])
+            })
         });
         leader["term"].clone()
     };

@@ -67,8 +67,7 @@ pub(super) fn subscribe(line: Connection, path: &str, headers: &[(&str, &str)]) 
     line
 }
 
-/// The next transaction in an event stream; `None` if the stream ends first.
-pub(super) fn next_transaction(stream: &mut Connection) -> Option<String> {
-    let event = stream.events("transaction").next()?;
-    Some(event.data["id"].as_str().unwrap().to_owned())
+/// Whether an event stream has the transaction `id` before it ends.
+pub(super) fn delivers(stream: &mut Connection, id: &str) -> bool {
+    stream.events("transaction").any(|event| event.data["id"] == id)
 }

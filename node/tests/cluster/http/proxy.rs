@@ -11,7 +11,7 @@ use quipu_testkit::by_tier;
 use quipu_testkit::http::{self, Connection};
 
 use super::Served;
-use super::access::{cookie, log_in, next_transaction, request, subscribe, token};
+use super::access::{cookie, delivers, log_in, request, subscribe, token};
 use super::nginx::Nginx;
 
 const MANUAL: &str = include_str!("../../../../docs/proxies.md");
@@ -57,7 +57,7 @@ fn submit(served: &Served, mut line: Connection, key: &str) -> String {
 
 #[test]
 fn events_logins_and_keys_work_with_the_defaults_of_nginx() {
-    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
+    quipu_testkit::needs_quiet("it needs a stream without transactions");
     let served = Served::start(1, |http| http.tokens = vec![token("secret")]);
     let Some(nginx) = Nginx::start(DEFAULTS, served.address) else {
         return;
@@ -67,7 +67,7 @@ fn events_logins_and_keys_work_with_the_defaults_of_nginx() {
     // nginx cuts a stream that is silent for 60 seconds.
     std::thread::sleep(Duration::from_secs(by_tier(0, 65)));
     let id = submit(&served, open(), "account/1");
-    assert_eq!(next_transaction(&mut stream), Some(id));
+    assert!(delivers(&mut stream, &id));
     let entry = request(open(), "GET /quipu/v1/state/default/account%2F1", &[BEARER]).expect(200);
     assert_eq!(entry["key"], "account/1");
     // This nginx decodes a path, merges its slashes and resolves its dots, but it leaves the query alone.
@@ -107,7 +107,7 @@ fn the_configuration_in_the_manual_serves_everything_under_a_sub_path() {
     let session = [("Cookie", cookie(&login))];
     let mut stream = subscribe(open(), "/quipu/v1/events?only=transactions", &session);
     let id = submit(&served, open(), "https://a/../b");
-    assert_eq!(next_transaction(&mut stream), Some(id));
+    assert!(delivers(&mut stream, &id));
     let path = "GET /quipu/v1/state/default/https%3A%2F%2Fa%2F..%2Fb";
     assert_eq!(request(open(), path, &session).expect(200)["key"], "https://a/../b");
 

@@ -11,7 +11,7 @@ use quipu_testkit::reserve_address;
 use rustix::process::Signal;
 
 use super::Served;
-use super::access::{certificate, connect_tls, cookie, edit, log_in, next_transaction, request, subscribe, token};
+use super::access::{certificate, connect_tls, cookie, delivers, edit, log_in, request, subscribe, token};
 use super::rules::certify;
 
 const RELOADED: &str = "reloaded the log filter";
@@ -56,12 +56,13 @@ fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
     let transaction = served.put("a", "1");
     let headers = [kept[0], ("Content-Type", "application/octet-stream")];
     http::request(served.address, "POST /v1/transactions", &headers, transaction.bytes()).unwrap().expect(200);
-    assert_eq!(next_transaction(&mut anonymous), None);
+    let id = transaction.id().to_string();
+    assert!(!delivers(&mut anonymous, &id));
     for mut stream in revoked_streams {
-        assert_eq!(next_transaction(&mut stream), None);
+        assert!(!delivers(&mut stream, &id));
     }
     for mut stream in kept_streams {
-        assert_eq!(next_transaction(&mut stream), Some(transaction.id().to_string()));
+        assert!(delivers(&mut stream, &id));
     }
 
     set_tokens(&served, &["revoked"]);

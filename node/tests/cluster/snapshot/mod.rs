@@ -373,6 +373,7 @@ async fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leav
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
+    quipu_testkit::needs_quiet("after its first check, a node asks its peers only while its chain does not grow");
     let tune = |config: &mut ConfigFile| {
         eager(config);
         config.log = "info,quipu_node::sync::lag_monitor=debug".to_owned();

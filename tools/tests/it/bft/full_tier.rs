@@ -132,6 +132,7 @@ fn five_voters_rotate_a_key_and_need_a_forced_recovery_once_two_are_lost() {
     site.ok("node rotate e e/node.next.pub.toml --timeout 60s");
     site.kill("a");
     let id = text(&site.ok("tx put rotated value --wait certified --timeout 60s")["id"]);
+    quipu_testkit::needs_quiet("it waits until the nodes are at one block");
     wait_until("the four nodes are at one block", || {
         let nodes = site.status();
         nodes[1..].iter().all(|node| node["committed"].is_string() && node["committed"] == nodes[2]["height"])

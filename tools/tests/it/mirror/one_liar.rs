@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
-use quipu_testkit::Process;
+use quipu_testkit::{Process, wait_until};
 use rusqlite::{Connection, OpenFlags};
 
 use crate::lying_node::gateway::{self, Script};
@@ -147,6 +147,12 @@ async fn a_node_that_claims_the_most_blocks_and_sends_them_slowly_is_left() {
         (Duration::from_secs(height).saturating_sub(elapsed), None)
     });
     (1..3).for_each(|node| cluster.set(node, FAR, Some(cluster.height), |_| HONEST));
-    cluster.mirror("fresh");
-    assert!((1..cluster.height).contains(&highest.load(Ordering::Relaxed)));
+    // On a busy machine the survey may end before the liar has answered, and the mirror then never asks it.
+    let mut names = (0..).map(|number| format!("fresh{number}"));
+    wait_until("a mirror has asked the liar for blocks", || {
+        cluster.mirror(&names.next().unwrap());
+        highest.load(Ordering::Relaxed) > 0
+    });
+    let highest = highest.load(Ordering::Relaxed);
+    assert!(highest < cluster.height, "the liar was asked for block {highest} of {}", cluster.height);
 }

@@ -42,6 +42,8 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     let mut consortium = Consortium::found(&ORGANISATIONS);
     let old = Vec::from_iter((0..12).map(|index| consortium.put(&format!("old{index}"))));
 
+    quipu_testkit::needs_quiet("with hundreds of segments, the checks outlast the careless peer's two minutes");
+
     // Three organisations run peers, but one has no room, so three copies do not exist.
     for (peer, size) in [("acme-0", ROOMY), ("acme-1", ROOMY), ("bank-0", ROOMY), ("cusco-0", "100")] {
         consortium.start(peer, size);
@@ -60,6 +62,12 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     for peer in ["bank-1", "cusco-0", "cusco-1", "delta-0", "delta-1"] {
         consortium.start(peer, ROOMY);
     }
+    // A node pauses for ten times as long as its last check took. That is minutes if the check waited for the stopped peer.
+    wait_until("the segments have their third organisation", || is_spread(&consortium));
+    for node in ORGANISATIONS {
+        consortium.network.stop(node);
+        consortium.network.start(node);
+    }
     let last_old = number(&old[old.len() - 1]["height"]).max(32);
     wait_until("every node has pruned the old blocks", || {
         consortium.put("time");
@@ -67,7 +75,6 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         let logs = ORGANISATIONS.map(|node| consortium.network.running[node].log());
         logs.iter().all(|log| deleted_below(log) > last_old)
     });
-    quipu_testkit::needs_quiet("with hundreds of segments, the checks outlast the careless peer's two minutes");
     consortium.wait_for_status("bank-0", |status| status["ok"] == true);
     wait_until("the segments are spread", || is_spread(&consortium));
 
