@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use quipu_client::protocol::{Consistency, Entry, Unavailable};
 use quipu_client::{Client, ReadError, ReadOptions};
 use quipu_crypto::hash::Hash;
@@ -18,7 +19,7 @@ use crate::error::CliError;
 use crate::session::Session;
 use crate::session::keys::load_signer;
 
-/// How long a change waits for a linearizable read before it tries a proven membership.
+/// How long a command waits for a linearizable read before it tries a proven membership.
 const LINEARIZABLE_WAIT: Duration = Duration::from_secs(3);
 
 /// The active membership, as executed by a node.
@@ -119,17 +120,31 @@ impl FetchedMembership {
         }
     }
 
-    /// Returns the active membership and a client for its nodes. If no node responds within `timeout`, returns the
-    /// genesis membership and the session's client, which knows about rotated keys.
+    /// Returns the active membership and a client for its nodes, or a certified one if the nodes lack a quorum. If no
+    /// node responds within `timeout`, returns the genesis membership and the session's client, which knows about rotated
+    /// keys.
     pub(crate) async fn read_or_genesis(
         session: &Session,
         timeout: Duration,
     ) -> Result<(Membership, Client), CliError> {
         session.client.resolve_names().await;
-        let membership = match Self::read(&session.client, timeout).await {
-            Ok(fetched) => fetched.membership,
-            Err(error) if error.is_from_agent() => return Err(error),
-            Err(_) => return Ok((session.genesis.membership().clone(), session.client.clone())),
+        // Without a quorum the nodes hold the first read up, so the second runs beside it.
+        let wait = LINEARIZABLE_WAIT.min(timeout.div_f32(2.0));
+        let proven = Box::pin(async {
+            tokio::time::sleep(wait).await;
+            Self::read_proven(&session.client, wait).await
+        });
+        let fetched = match select(Box::pin(Self::read(&session.client, timeout)), proven).await {
+            Either::Left((Ok(fetched), _)) => Some(fetched),
+            Either::Left((Err(error), _)) if error.is_from_agent() => return Err(error),
+            Either::Left((Err(_), proven)) => proven.await,
+            Either::Right((proven, read)) => match read.await {
+                Err(error) if error.is_from_agent() => return Err(error),
+                read => read.ok().or(proven),
+            },
+        };
+        let Some(Self { membership, .. }) = fetched else {
+            return Ok((session.genesis.membership().clone(), session.client.clone()));
         };
         let client = session.client_for(&membership)?;
         Ok((membership, client))
