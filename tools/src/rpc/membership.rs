@@ -120,30 +120,29 @@ impl FetchedMembership {
         }
     }
 
-    /// Returns the active membership and a client for its nodes, or a certified one if the nodes lack a quorum. If no
-    /// node responds within `timeout`, returns the genesis membership and the session's client, which knows about rotated
-    /// keys.
+    /// Returns the active membership and a client for its nodes. Without a quorum it takes that of any node, which may lag.
+    /// If no node sends one within `timeout`, returns the genesis membership and the session's client, which knows about
+    /// rotated keys.
     pub(crate) async fn read_or_genesis(
         session: &Session,
         timeout: Duration,
     ) -> Result<(Membership, Client), CliError> {
         session.client.resolve_names().await;
-        // Without a quorum the nodes hold the first read up, so the second runs beside it.
-        let wait = LINEARIZABLE_WAIT.min(timeout.div_f32(2.0));
-        let proven = Box::pin(async {
-            tokio::time::sleep(wait).await;
-            Self::read_proven(&session.client, wait).await
+        // Without a quorum the nodes hold the linearizable read up, so a local one runs beside it.
+        let local = Box::pin(async {
+            tokio::time::sleep(LINEARIZABLE_WAIT.min(timeout.div_f32(4.0))).await;
+            session.membership(Consistency::Local, timeout).await
         });
-        let fetched = match select(Box::pin(Self::read(&session.client, timeout)), proven).await {
-            Either::Left((Ok(fetched), _)) => Some(fetched),
-            Either::Left((Err(error), _)) if error.is_from_agent() => return Err(error),
-            Either::Left((Err(_), proven)) => proven.await,
-            Either::Right((proven, read)) => match read.await {
-                Err(error) if error.is_from_agent() => return Err(error),
-                read => read.ok().or(proven),
-            },
+        let (active, local) = match select(Box::pin(Self::read(&session.client, timeout)), local).await {
+            Either::Left((active, _)) => (active, None),
+            Either::Right((local, active)) => (active.await, local),
         };
-        let Some(Self { membership, .. }) = fetched else {
+        let membership = match active {
+            Ok(fetched) => Some(fetched.membership),
+            Err(error) if error.is_from_agent() => return Err(error),
+            Err(_) => local,
+        };
+        let Some(membership) = membership else {
             return Ok((session.genesis.membership().clone(), session.client.clone()));
         };
         let client = session.client_for(&membership)?;

@@ -128,10 +128,10 @@ fn without_a_quorum_the_status_and_a_backup_know_a_node_that_is_not_in_the_genes
     site.init("c", &free_address(), &[]);
     site.start_all();
     site.ok("node add c/node.pub.toml --timeout 60s");
-    let height = number(&site.ok("tx put added yes --wait certified --timeout 60s")["height"]);
-    wait_until("every node has a certificate of the change", || {
-        let has_certificate = |node: &&Value| node["certified"].is_string() && number(&node["certified"]) >= height;
-        site.status().iter().filter(has_certificate).count() == 3
+    let height = number(&site.ok("tx put added yes --timeout 60s")["height"]);
+    wait_until("every node has executed the change", || {
+        let has_executed = |node: &&Value| node["height"].is_string() && number(&node["height"]) >= height;
+        site.status().iter().filter(has_executed).count() == 3
     });
 
     site.kill("b");

@@ -62,8 +62,8 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     for peer in ["bank-1", "cusco-0", "cusco-1", "delta-0", "delta-1"] {
         consortium.start(peer, ROOMY);
     }
-    // A node pauses for ten times as long as its last check took. That is minutes if the check waited for the stopped peer.
     wait_until("the segments have their third organisation", || is_spread(&consortium));
+    // A node pauses for ten times as long as its last check took. That is minutes if the check waited for the stopped peer.
     for node in ORGANISATIONS {
         consortium.network.stop(node);
         consortium.network.start(node);
