@@ -13,6 +13,7 @@ pub(crate) mod levels;
 pub(crate) mod locks;
 pub(crate) mod lost_buckets;
 pub(crate) mod membership;
+pub(crate) mod node_list;
 pub(crate) mod origin;
 pub(crate) mod queried_node;
 pub(crate) mod recorded_nodes;

@@ -181,17 +181,17 @@ impl Session {
         self.open_client(network)
     }
 
-    /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
-    /// node.
-    pub(crate) fn new_client(&self, node: Option<&str>) -> Result<Client, CliError> {
-        let mut network = self.known_network();
-        if let Some(name) = node {
-            if self.genesis.membership().nodes.iter().all(|node| node.name != name) {
-                return Err(CliError::usage(format!("there is no node '{name}' in this network")));
-            }
-            network = network.only(name);
+    /// Creates another client with the same key, for only the node `name` of `membership`.
+    pub(crate) fn client_for_node(&self, membership: &Membership, name: &str) -> Result<Client, CliError> {
+        if membership.nodes.iter().all(|node| node.name != name) {
+            return Err(CliError::usage(format!("there is no node '{name}' in this network")));
         }
-        self.open_client(network)
+        self.open_client(self.known_network().starting_with(&membership.nodes).only(name))
+    }
+
+    /// Creates another client with the same key and its own connections.
+    pub(crate) fn new_client(&self) -> Result<Client, CliError> {
+        self.open_client(self.known_network())
     }
 
     fn open_client(&self, network: KnownNetwork) -> Result<Client, CliError> {

@@ -254,7 +254,7 @@ impl Bench {
         if self.workload == Workload::Put {
             plan.check_transaction_size()?;
         }
-        session.new_client(self.through.as_deref())?;
+        self.connect(&session, &membership)?;
         let changes = self.prepare_network(global, &session, &mut plan, output)?;
         let plan = Arc::new(plan);
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
@@ -269,7 +269,7 @@ impl Bench {
         let directory = directory.unwrap_or_else(std::env::temp_dir);
         let voters = membership.voters().count();
         let limits = calibration::measure(&directory, voters, &sample(&plan)?)?;
-        let load = self.load(&session, &plan, queue, timeout)?;
+        let load = self.load(&session, &membership, &plan, queue, timeout)?;
         let nodes = &membership.nodes;
         let (measured, before, after, unoptimised_nodes) = session.run(async {
             // This connects, and tells the client which node is the leader.
@@ -279,9 +279,13 @@ impl Bench {
                 None => format!("{} s", self.seconds),
             };
             output.note(format_args!("sending for {length} with {} clients", self.clients));
-            let before = resources::sample(&session.client, nodes).await;
+            // The session's client need not know the nodes that are not in the genesis.
+            let observer = session.client_for(&membership)?;
+            let before = resources::sample(&observer, nodes).await;
             let measured = load.run(output).await?;
-            let after = resources::sample(&session.client, nodes).await;
+            let after = resources::sample(&observer, nodes).await;
+            let versions = after.node_versions(&observer).await;
+            observer.close().await;
             if self.workload == Workload::Transfer {
                 accounts::check_total_balance(&session.client, &plan, timeout).await?;
             }
@@ -289,7 +293,6 @@ impl Bench {
                 let paid = (measured.stats.unresolved == 0).then_some(&measured.paid);
                 asset.check_balances(&session.client, paid, timeout).await?;
             }
-            let versions = after.node_versions(&session.client).await;
             let unoptimised_nodes =
                 unoptimised::nodes(versions.iter().map(|(name, version)| (*name, version.as_str())));
             Ok((measured, before, after, unoptimised_nodes))
@@ -360,12 +363,13 @@ impl Bench {
     fn load(
         &self,
         session: &Session,
+        membership: &Membership,
         plan: &Arc<BenchPlan>,
         queue: StepQueue,
         timeout: Duration,
     ) -> Result<LoadGenerator, CliError> {
         let is_timed = self.transactions.is_none();
-        let connect = |_| session.new_client(self.through.as_deref());
+        let connect = |_| self.connect(session, membership);
         let connections = match (self.connections, &self.through) {
             (1, None) => vec![session.client.clone()],
             (count, _) => (0..count).map(connect).collect::<Result<_, _>>()?,
@@ -380,6 +384,11 @@ impl Bench {
             consistency: if self.local_reads { Consistency::Local } else { Consistency::Linearizable },
             timeout,
         })
+    }
+
+    /// Creates a client for the load, with its own connections.
+    fn connect(&self, session: &Session, membership: &Membership) -> Result<Client, CliError> {
+        self.through.as_ref().map_or_else(|| session.new_client(), |name| session.client_for_node(membership, name))
     }
 
     fn keys(&self) -> KeyDistribution {
@@ -558,7 +567,7 @@ fn with_own_client<T>(
     session: &Session,
     work: impl AsyncFnOnce(&Client) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    let client = session.new_client(None)?;
+    let client = session.new_client()?;
     block_on(async {
         let result = work(&client).await;
         client.close().await;

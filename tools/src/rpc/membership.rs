@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use quipu_client::protocol::{Consistency, Entry, Unavailable};
 use quipu_client::{Client, ReadError, ReadOptions};
 use quipu_crypto::hash::Hash;
@@ -19,7 +18,7 @@ use crate::error::CliError;
 use crate::session::Session;
 use crate::session::keys::load_signer;
 
-/// How long a command waits for a linearizable read before it tries a proven membership.
+/// How long a change waits for a linearizable read before it tries a proven membership.
 const LINEARIZABLE_WAIT: Duration = Duration::from_secs(3);
 
 /// The active membership, as executed by a node.
@@ -118,35 +117,6 @@ impl FetchedMembership {
             }
             (result, _) => result,
         }
-    }
-
-    /// Returns the active membership and a client for its nodes. Without a quorum it takes that of any node, which may lag.
-    /// If no node sends one within `timeout`, returns the genesis membership and the session's client, which knows about
-    /// rotated keys.
-    pub(crate) async fn read_or_genesis(
-        session: &Session,
-        timeout: Duration,
-    ) -> Result<(Membership, Client), CliError> {
-        session.client.resolve_names().await;
-        // Without a quorum the nodes hold the linearizable read up, so a local one runs beside it.
-        let local = Box::pin(async {
-            tokio::time::sleep(LINEARIZABLE_WAIT.min(timeout.div_f32(4.0))).await;
-            session.membership(Consistency::Local, timeout).await
-        });
-        let (active, local) = match select(Box::pin(Self::read(&session.client, timeout)), local).await {
-            Either::Left((active, _)) => (active, None),
-            Either::Right((local, active)) => (active.await, local),
-        };
-        let membership = match active {
-            Ok(fetched) => Some(fetched.membership),
-            Err(error) if error.is_from_agent() => return Err(error),
-            Err(_) => local,
-        };
-        let Some(membership) = membership else {
-            return Ok((session.genesis.membership().clone(), session.client.clone()));
-        };
-        let client = session.client_for(&membership)?;
-        Ok((membership, client))
     }
 
     /// Reads the membership before this one. `None` for the genesis.

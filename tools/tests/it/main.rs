@@ -22,6 +22,7 @@ mod run;
 mod site;
 
 // Tests.
+mod added_nodes;
 mod addresses;
 mod aged;
 mod agent;

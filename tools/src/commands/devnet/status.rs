@@ -31,7 +31,7 @@ use crate::output::Output;
 use crate::output::format::{pick, with_fields};
 use crate::output::table::{or_dash, table};
 use crate::rpc::connectivity::{Connectivity, Probe, probe};
-use crate::rpc::membership::FetchedMembership;
+use crate::rpc::node_list::NodeList;
 use crate::rpc::recoveries;
 use crate::session::Session;
 
@@ -170,12 +170,16 @@ impl NetworkOverview {
     fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, CliError> {
         session.run(async {
             let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
-            let (membership, client) = FetchedMembership::read_or_genesis(session, timeout).await?;
+            let list = NodeList::read(session, timeout).await?;
+            let client = &list.client;
             for failure in client.resolve_names().await {
                 output.warn(failure);
             }
-            self.add_remote(&membership.nodes);
-            let result = self.query_nodes(&client, session.timeout).await;
+            self.add_remote(&list.membership.nodes);
+            let result = self.query_nodes(client, session.timeout).await;
+            if self.nodes.iter().any(|node| node.status.is_some()) {
+                list.warn_if_assumed(output);
+            }
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             let reader = client.reader(timeout);
             match reader.last_block().await {

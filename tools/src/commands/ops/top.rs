@@ -7,7 +7,7 @@ mod sample;
 mod screen;
 
 use std::io::{IsTerminal as _, stdout};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
@@ -22,6 +22,8 @@ use crate::session::{Session, runtime};
 
 /// How often the nodes are polled.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the live view reads the membership.
+const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for keyboard input before checking for a new sample.
 const INPUT_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -43,7 +45,11 @@ impl Top {
                 let mut sampler = NodeSampler::new(&session).await?;
                 sampler.sample().await?;
                 tokio::time::sleep(REFRESH_INTERVAL).await;
-                sampler.sample().await
+                let view = sampler.sample().await?;
+                if view.nodes.iter().any(|node| node.status.is_some()) {
+                    sampler.list.warn_if_assumed(output);
+                }
+                Ok(view)
             })?;
             return output.data(&view.json(), screen::text(&view));
         }
@@ -69,8 +75,13 @@ async fn poll_nodes(session: &Session, sender: &mpsc::Sender<Result<TopView, Cli
     let mut sampler = NodeSampler::new(session).await?;
     let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut listed_at = Instant::now();
     loop {
         ticker.tick().await;
+        if listed_at.elapsed() >= MEMBERSHIP_INTERVAL {
+            sampler.update_nodes(session).await?;
+            listed_at = Instant::now();
+        }
         let view = sampler.sample().await?;
         if sender.send(Ok(view)).await.is_err() {
             return Ok(());

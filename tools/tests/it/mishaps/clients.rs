@@ -3,13 +3,10 @@
 use std::fs;
 
 use quipu_testkit::wait_until;
-use serde_json::Value;
 
 use super::{contact, local_value, public_file};
 use crate::organisations::Network;
-use crate::run::daemon::free_address;
-use crate::run::{assert_has, number};
-use crate::site::Site;
+use crate::run::assert_has;
 
 const ADMIN: &str = "--administrator acme.key --timeout 60s";
 
@@ -120,24 +117,4 @@ fn a_membership_change_waits_for_the_nodes_as_long_as_its_timeout_says() {
             command.join().unwrap().expect(0);
         }
     });
-}
-
-#[test]
-fn without_a_quorum_the_status_and_a_backup_know_a_node_that_is_not_in_the_genesis() {
-    let mut site = Site::of(&["a", "b"]);
-    site.init("c", &free_address(), &[]);
-    site.start_all();
-    site.ok("node add c/node.pub.toml --timeout 60s");
-    let height = number(&site.ok("tx put added yes --timeout 60s")["height"]);
-    wait_until("every node has executed the change", || {
-        let has_executed = |node: &&Value| node["height"].is_string() && number(&node["height"]) >= height;
-        site.status().iter().filter(has_executed).count() == 3
-    });
-
-    site.kill("b");
-    wait_until("the network has no leader", || site.status().iter().all(|node| node["role"] != "leader"));
-    wait_until("the status lists the added node", || {
-        site.status().get(2).is_some_and(|node| node["role"] == "learner")
-    });
-    wait_until("the added node is backed up", || site.run("backup create --node c --timeout 5s").code == Some(0));
 }

@@ -17,11 +17,11 @@ use quipu_ledger::membership::Membership;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs, path_parser};
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::chain_end::{ChainEnd, FetchError};
-use crate::rpc::membership::FetchedMembership;
+use crate::rpc::node_list::NodeList;
 use crate::rpc::shards::warn_of_one_shard;
 use crate::session::{ADMINISTRATOR_KEY_FILE, Session, unexpected_response};
 
@@ -47,11 +47,12 @@ impl Create {
         let session = Session::open_as(&global.without_connect_key(), &identity, ADMINISTRATOR_KEY_FILE)?;
         let probe_timeout = NODE_PROBE_TIMEOUT.min(session.read_timeout());
         session.run(async {
-            let (membership, client) = FetchedMembership::read_or_genesis(&session, probe_timeout).await?;
+            let list = self.list_nodes(&session, probe_timeout).await?;
+            let NodeList { membership, client, .. } = &list;
             let backup = async {
                 let slot = match &self.node {
-                    Some(name) => find_node_slot(&membership, name)?,
-                    None => choose_node(&membership, &client, &session.key.public(), probe_timeout).await?,
+                    Some(name) => find_node_slot(membership, name)?,
+                    None => choose_node(membership, client, &session.key.public(), probe_timeout).await?,
                 };
                 let node = client.reader(session.read_timeout()).node(slot);
                 // The node copies what it has at that moment, so it must first have every acknowledged write and a
@@ -64,9 +65,28 @@ impl Create {
             let backup = backup.await;
             client.close().await;
             let backup = backup?;
+            if self.node.is_none() {
+                list.warn_if_assumed(output);
+            }
             warn_of_one_shard(&session, global, output, "this backup").await;
             print_backup(&backup, output)
         })
+    }
+
+    /// Waits longer than `probe_timeout` only for a node that is not in the genesis.
+    async fn list_nodes(&self, session: &Session, probe_timeout: Duration) -> Result<NodeList, CliError> {
+        let list = NodeList::read(session, probe_timeout).await?;
+        let is_unknown = |name: &&String| list.is_assumed && find_node_slot(&list.membership, name).is_err();
+        let Some(name) = self.node.as_ref().filter(is_unknown) else {
+            return Ok(list);
+        };
+        let list = NodeList::read(session, session.read_timeout()).await?;
+        if list.is_assumed {
+            let text = format!("the genesis has no node '{name}', and no node sent a later membership in time");
+            let hint = "check that the nodes are running (`quipu network status`), or increase --timeout";
+            return Err(CliError::new(ExitKind::Unavailable, "unreachable", text).hint(hint));
+        }
+        Ok(list)
     }
 }
 

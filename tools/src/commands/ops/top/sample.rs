@@ -6,16 +6,14 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use quipu_client::Client;
 use quipu_client::protocol::metrics::{LatencyHistogramSample, StageLatencySample};
 use quipu_client::protocol::{NodeMetrics, NodeStatus};
 use quipu_crypto::id::{Slot, Term};
-use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
 use crate::error::CliError;
 use crate::rpc::connectivity::{Connectivity, Probe, probe};
-use crate::rpc::membership::FetchedMembership;
+use crate::rpc::node_list::NodeList;
 use crate::session::Session;
 
 /// Default timeout of each request to a node.
@@ -71,9 +69,8 @@ pub(super) struct StageView {
 /// Polls the nodes and keeps their previous metrics.
 pub(super) struct NodeSampler {
     network: String,
-    client: Client,
+    pub(super) list: NodeList,
     timeout: Duration,
-    membership: Membership,
     previous: HashMap<Slot, (Instant, NodeMetrics)>,
     /// The highest executed height of the last poll.
     highest: u64,
@@ -83,27 +80,38 @@ pub(super) struct NodeSampler {
 impl NodeSampler {
     pub(super) async fn new(session: &Session) -> Result<Self, CliError> {
         let timeout = session.timeout.unwrap_or(REQUEST_TIMEOUT);
-        let (membership, client) = FetchedMembership::read_or_genesis(session, timeout).await?;
         Ok(Self {
             network: session.genesis.network_id().to_string(),
-            client,
+            list: NodeList::read(session, timeout).await?,
             timeout,
-            membership,
             previous: HashMap::new(),
             highest: 0,
             rates: VecDeque::new(),
         })
     }
 
+    /// Takes up the nodes that were added, moved or removed meanwhile.
+    pub(super) async fn update_nodes(&mut self, session: &Session) -> Result<(), CliError> {
+        let list = NodeList::read(session, self.timeout).await?;
+        if !list.is_assumed && list.membership.nodes != self.list.membership.nodes {
+            let former = std::mem::replace(&mut self.list, list);
+            // An assumed list has the session's client, which is still needed.
+            if !former.is_assumed {
+                former.client.close().await;
+            }
+        }
+        Ok(())
+    }
+
     /// Polls all nodes concurrently. Fails only if the ssh-agent does, which must not show the nodes as down.
     pub(super) async fn sample(&mut self) -> Result<TopView, CliError> {
-        let client = &self.client;
-        let probes = self.membership.nodes.iter().map(async |node| {
+        let NodeList { membership, client, .. } = &self.list;
+        let probes = membership.nodes.iter().map(async |node| {
             let reader = client.reader(self.timeout).node(node.slot);
             probe(client, node.slot, self.timeout, reader.metrics()).await
         });
         let probes = try_join_all(probes).await?;
-        let probed = self.membership.nodes.iter().zip(&probes);
+        let probed = membership.nodes.iter().zip(&probes);
         let mut nodes = Vec::new();
         let mut stages = Vec::new();
         let mut leader_term = Term::default();
