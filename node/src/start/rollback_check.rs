@@ -16,7 +16,7 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::store::{Store, StoreError};
 
-use super::load::StartupState;
+use super::load::{self, StartupState};
 use super::{PreparedNode, StartError};
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 
@@ -30,6 +30,7 @@ const INSPECTION_DIR: &str = "look";
 ///
 /// # Errors
 /// [`StartError::LostBlocks`] if the store lacks the block in the watermark, or the end of its log is corrupt.
+/// [`StartError::Store`] if a committed block that has yet to be executed is corrupt. Neither if voters have been added.
 pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Result<(), StartError> {
     // A network that has shrunk to one voter is recognised only once the store is open. `compare` covers that case.
     if !is_sole_voter(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
@@ -57,20 +58,36 @@ pub(super) fn check_sole_voter(
     else {
         return Ok(());
     };
-    let last = last_readable_height(store)
-        .map_err(|error| StartError::Store { data: store.dir().to_owned(), message: error.to_string() })?;
+    let store_error = |message: String| StartError::Store { data: store.dir().to_owned(), message };
+    let executed = store.view().map_err(|error| store_error(error.to_string()))?.height();
+    let last = last_readable_height(store, executed).map_err(|error| store_error(error.to_string()))?;
     // The watermark may be older than the tip, so the log must also be intact up to its end.
     let is_intact = last == store.tip().height && !store.had_corrupt_tail();
     if is_intact && accepted.height <= last && has_block(store, accepted) {
         return Ok(());
     }
+    if let Ok(chain) = load::read_chain(store, executed) {
+        if !is_sole_voter(prepared, load::last_tip(&chain.base, &chain.blocks).membership()) {
+            return Ok(());
+        }
+        // Loading never truncates such a block, so without the watermark the node would wait for its repair.
+        if last < chain.base.id().height {
+            return Err(store_error(format!(
+                "block {} is committed but corrupt, and the node cannot go on without it. It is the only voter. \
+                 Nothing was changed. If a learner has that block, remove {} and start again, so that the node \
+                 fetches it. Otherwise restore a copy of the directory, or a backup",
+                last.next(),
+                prepared.dir.join(WATERMARK_FILE).display()
+            )));
+        }
+    }
     let missing = accepted.height.since(last).max(1);
     Err(lost_blocks(prepared, store.dir(), last, missing))
 }
 
-/// The height up to which all blocks above the executed height can be read.
-fn last_readable_height(store: &Store) -> Result<Height, StoreError> {
-    let mut last = store.view()?.height();
+/// The height up to which all blocks above `executed` can be read.
+fn last_readable_height(store: &Store, executed: Height) -> Result<Height, StoreError> {
+    let mut last = executed;
     while last < store.tip().height {
         match store.block(last.next()) {
             Ok(_) => last = last.next(),

@@ -5,20 +5,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::ResponseBody;
+use quipu_client::Client;
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_consensus::message::{Hello, Message};
-use quipu_crypto::id::{BlockId, Incarnation, Term};
+use quipu_crypto::id::{BlockId, Incarnation, Slot, Term};
+use quipu_ledger::codec;
+use quipu_ledger::membership::NodeRole;
 use quipu_ledger::rules::{ChainTip, NoAncestors};
 use quipu_ledger::store::schema::Family;
 use quipu_node::config;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
-use quipu_testkit::by_tier;
 use quipu_testkit::files::{copy_dir, edit, with_extension};
+use quipu_testkit::{by_tier, wait_for_async};
 
 use super::damage::{change, change_last};
 use super::{start_written, write};
-use crate::processes::Processes;
+use crate::change_request;
+use crate::processes::{Processes, fetch_block};
+use crate::snapshot::{add, client_of};
 
 /// Runs three nodes, puts the third back to what it was at some time, and sees that the others cannot decide anything
 /// with it before it has caught up; `old` keeps a copy of it and says when.
@@ -220,15 +225,63 @@ async fn a_sole_voter_that_refuses_to_start_keeps_the_records_after_a_damaged_on
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
-    let (mut network, client, receipts) = start_written(1, 5).await;
+    let (mut network, client, _) = start_written(1, 5).await;
     network.kill(0);
     let dir = network.dir(0);
-    change(&dir, Family::Bodies, receipts[4].version.height);
-    network.refused(0);
+    change_last(&dir, Family::Headers);
+    let text = network.refused(0);
+    assert!(text.contains("To continue without them"), "{text}");
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(0);
     write(&network, &client, "after", 1).await;
     client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_founder_of_a_growing_network_is_told_truly_what_its_peers_can_repair() {
+    let (mut network, client, _) = start_written(1, 1).await;
+    let file = network.join(|_| {});
+    let slots = [network.founders()[0], add(&network, &client, &file).await];
+    network.launch(1);
+    let learner = client_of(&network, slots[1], &file);
+    let dir = network.dir(0);
+
+    // A node never discards a block that it knows to be committed, and a later block has stored that knowledge.
+    let receipts = write(&network, &client, "before", 3).await;
+    let last = receipts[2].version.height;
+    network.status_of(&learner, 1, "up to date", |status| status.executed.height >= last).await;
+    network.kill(0);
+    change(&dir, Family::Bodies, receipts[0].version.height);
+    let text = network.refused(0);
+    assert!(text.contains("If a learner has that block") && !text.contains("To continue without"), "{text}");
+    std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
+    network.launch(0);
+    assert!(write(&network, &client, "repaired", 1).await[0].version.height > last);
+
+    // With a second voter, the founder recovers lost writes like any other node.
+    promote(&network, &client, slots[1]).await;
+    write(&network, &client, "promoted", 3).await;
+    network.kill(0);
+    change_last(&dir, Family::Headers);
+    network.launch(0);
+    network.wait_for_log(0, "the node will recover them from peers");
+    learner.close().await;
+    client.close().await;
+}
+
+async fn promote(network: &Processes, client: &Client, slot: Slot) {
+    wait_for_async("the learner is promoted", async || {
+        let in_force = fetch_block(client, RequestBody::Membership, Duration::from_secs(5)).await?;
+        let mut membership = in_force.membership().unwrap().clone();
+        if membership.outgoing.is_empty() && membership.voters().any(|voter| voter.slot == slot) {
+            return Ok(());
+        }
+        membership.outgoing.clear();
+        membership.nodes.iter_mut().for_each(|node| node.role = NodeRole::Voter);
+        let request = codec::encode(&change_request::request(&in_force, membership, network.now()));
+        Err(format!("{:?}", client.call(RequestBody::Change { request }, Duration::from_secs(1)).await))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
