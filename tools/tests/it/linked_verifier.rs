@@ -359,6 +359,7 @@ mod full_tier {
         }
         let networks = Networks::sharded(1000);
         networks.ok("net", "shard add");
+        quipu_testkit::needs_quiet("the verifier replays each of them, which takes it too long");
         networks.ok("net", "shard remove shard2");
         let (_, read) = networks.prove("get key3", "get.proof");
         assert!(labelled(&read, "value")[0].starts_with("key3 spanning, "), "{read}");

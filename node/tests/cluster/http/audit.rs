@@ -81,6 +81,7 @@ fn filters_follow_a_member_through_rotation_and_revocation() {
 
 #[test]
 fn pages_are_bounded_and_have_no_gaps_or_repeats_while_blocks_arrive() {
+    quipu_testkit::needs_quiet("it expects only its own transactions in a list or a stream");
     let bank = Bank::start(|_| {});
     let rare = row(&bank.apply(vec![bank.governor.upgrade(Level::POLICIES)]), "id");
     let write = |size| bank.apply(vec![put("default", "k", vec![b'v'; size])]);

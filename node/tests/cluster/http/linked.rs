@@ -220,6 +220,7 @@ fn state_path(key: &str) -> String {
 
 #[test]
 fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
+    quipu_testkit::needs_quiet("it shards the namespace that they use, and a write in the same block prevents that");
     let here = Site::start();
     let there = Site::start();
     let bank = &here.bank;

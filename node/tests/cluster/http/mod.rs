@@ -65,7 +65,7 @@ impl Served {
             network.converged(&client).await;
             client.close().await;
         });
-        network.resume_writes();
+        network.await_writes();
         Self { network, address }
     }
 

@@ -23,6 +23,12 @@ impl Processes {
         }
     }
 
+    /// Like [`Self::resume_writes`], and waits until one is applied. A short test could otherwise end before the first.
+    pub(crate) fn await_writes(&self) {
+        self.resume_writes();
+        self.writer.borrow().iter().for_each(|writer| writer.wait_for_writes(1));
+    }
+
     /// Ends the background writes, until the test launches a node or calls [`Self::resume_writes`].
     pub(crate) fn pause_writes(&self) {
         self.writer.take();

@@ -104,14 +104,15 @@ pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
     governor.set_rules("default", vec![rule("closed", "false")]).await;
 
     let height = status.version.height;
+    let position = usize::try_from(status.version.position).unwrap();
     let path = format!("/v1/events?from={height}&only=transactions");
     let mut events = Connection::open(bank.served.address).unwrap().subscribe(&path, &[]);
     let mut events = events.events("transaction");
     for outcome in [
         submitted,
         bank.read(&format!("/v1/transactions/{}", status.id)),
-        bank.read(&format!("/v1/blocks/{height}"))["transactions"][0].take(),
-        events.next().unwrap().data,
+        bank.read(&format!("/v1/blocks/{height}"))["transactions"][position].take(),
+        events.find(|event| event.data["id"] == status.id.to_string()).unwrap().data,
     ] {
         assert_eq!(outcome["detail"], "rule_failed");
         assert_eq!(outcome["rule"], json!({"namespace": "default", "name": "closed", "message": closed.message}));
@@ -119,7 +120,7 @@ pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
     let (_, refusal) = governor.client.refusal(&status, &write, WAIT).await.unwrap();
     assert_eq!(refusal.unwrap().to_string(), "rule 'closed' of namespace default: Closed\\u{1b}[2J");
 
-    let request = events.next().unwrap().data;
+    let request = events.find(|event| !event.data["set_rules"].is_null()).unwrap().data;
     let current = bank.read("/v1/rules/default");
     let on = ["create", "update", "delete"];
     let rules = json!([{"name": "closed", "prefix": "", "on": on, "check": "false", "message": "Mind closed."}]);

@@ -41,6 +41,7 @@ async fn open_with_link(bank: &Bank, other: &Bank) {
 
 #[test]
 fn rules_hold_in_intents_and_on_shards() {
+    quipu_testkit::needs_quiet("it shards the namespace that they use, and a write in the same block prevents that");
     let here = Bank::start(|_| {});
     let there = Bank::start(|_| {});
     here.runtime.block_on(async {
