@@ -135,9 +135,9 @@ pub enum StartError {
     /// The store has lost acknowledged blocks, and there is no other voter to fetch them from.
     #[error(
         "the store in {data} ends at block {tip}; {missing} blocks or more that this node had stored and \
-         acknowledged are missing or corrupt. It is the only voter, so no other node can supply them. \
-         Nothing was changed. Restore a copy of the directory that has them. To continue without them and \
-         lose acknowledged transactions, remove {watermark}"
+         acknowledged are missing or corrupt. As of that block it is the only voter, so no other node can \
+         supply them. Restore a copy of the directory that has them. To continue without them and lose \
+         acknowledged transactions, remove {watermark}; never do that if they may have added a voter"
     )]
     LostBlocks {
         /// The data directory.

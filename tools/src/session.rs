@@ -243,12 +243,16 @@ impl Session {
         if consistency == Consistency::Linearizable {
             return self.client.membership(timeout).await.ok();
         }
-        // That request needs a leader, so follow the last block's reference to its membership block.
-        let reader = self.client.reader(timeout);
-        match reader.last_block().await.ok()?.block().header().membership {
-            Height::ZERO => Some(self.genesis.membership().clone()),
-            height => reader.block(height).await.ok()?.block().membership().cloned(),
-        }
+        local_membership(&self.client, &self.genesis, timeout).await
+    }
+}
+
+/// The membership at the last block of any node of `client`. Unlike the request for the membership, it needs no leader.
+pub(crate) async fn local_membership(client: &Client, genesis: &Genesis, timeout: Duration) -> Option<Membership> {
+    let reader = client.reader(timeout);
+    match reader.last_block().await.ok()?.block().header().membership {
+        Height::ZERO => Some(genesis.membership().clone()),
+        height => reader.block(height).await.ok()?.block().membership().cloned(),
     }
 }
 

@@ -47,8 +47,8 @@ impl RecoverArgs {
         }
         let prepared = start::prepare(&self.dir, self.passphrase.read(true)?.as_deref())?;
         prepared.extra.tcp.routes().install();
-        // The store reports a failed background task only in the log.
-        LogFilter::begin(&prepared.config, Some("quipu_ledger=warn"))?;
+        // A failed background task of the store, and a corrupt block of the survivor, are reported only in the log.
+        LogFilter::begin(&prepared.config, Some("quipu_ledger=warn,quipu_node::start::force_recover=warn"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

@@ -160,6 +160,12 @@ impl Survivor {
         rollback_check::check_sole_voter(prepared, &store, recorded)?;
         let executed = store.view().map_err(|error| store_error(&store, &error))?.height();
         let chain = load::read_chain(&store, executed).map_err(|error| store_error(&store, &error))?;
+        if let Some(height) = rollback_check::first_unreadable(&store, chain.base.id().height)? {
+            tracing::warn!(
+                "block {height} is committed but corrupt in this copy. After a recovery, the node can execute nothing \
+                 until a kept node sends that block. Look for a better copy first"
+            );
+        }
         let tip = load::last_tip(&chain.base, &chain.blocks);
         let height = tip.id().height;
         let member = identity::find_local_node(prepared, tip.membership()).cloned();

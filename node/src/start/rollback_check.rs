@@ -23,16 +23,19 @@ use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 /// The subdirectory for RocksDB's text log during the read-only inspection.
 const INSPECTION_DIR: &str = "look";
 
-/// Inspects a sole voter's store for lost blocks, without writing to it.
+/// Inspects the store of the genesis's sole voter for lost blocks, without writing to it.
 ///
 /// When RocksDB opens for writing, it cuts its write-ahead log at the first unreadable record. That is harmless if
 /// other nodes have the blocks, but a sole voter would permanently lose any valid blocks after the corrupt record.
 ///
+/// The inspection reads that log a second time, so other nodes skip it. If one of them has become the sole voter,
+/// [`LoadedWatermark::compare`] refuses its start for the same reasons, but only after the cut.
+///
 /// # Errors
 /// [`StartError::LostBlocks`] if the store lacks the block in the watermark, or the end of its log is corrupt.
-/// [`StartError::Store`] if a committed block that has yet to be executed is corrupt. Neither if voters have been added.
+/// [`StartError::Store`] if a committed block that has yet to be executed is corrupt. Neither if the readable blocks
+/// have added a voter.
 pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Result<(), StartError> {
-    // A network that has shrunk to one voter is recognised only once the store is open. `compare` covers that case.
     if !is_sole_voter(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
         return Ok(());
     }
@@ -45,7 +48,7 @@ pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Resu
     let checked = check_sole_voter(prepared, &store, watermark);
     drop(store);
     fs::remove_dir_all(&scratch).map_err(io_error)?;
-    checked
+    checked.inspect_err(|_| tracing::error!("Nothing was changed: the store was only read"))
 }
 
 /// [`check_before_opening`] for a store that is already open read-only.
@@ -58,44 +61,54 @@ pub(super) fn check_sole_voter(
     else {
         return Ok(());
     };
-    let store_error = |message: String| StartError::Store { data: store.dir().to_owned(), message };
-    let executed = store.view().map_err(|error| store_error(error.to_string()))?.height();
-    let last = last_readable_height(store, executed).map_err(|error| store_error(error.to_string()))?;
+    let executed = store.view().map_err(|error| store_error(store, &error))?.height();
+    let tip = store.tip().height;
+    let unreadable = first_unreadable(store, tip)?;
     // The watermark may be older than the tip, so the log must also be intact up to its end.
-    let is_intact = last == store.tip().height && !store.had_corrupt_tail();
-    if is_intact && accepted.height <= last && has_block(store, accepted) {
+    let has_lost_end = store.had_corrupt_tail() || accepted.height > tip || !has_block(store, accepted);
+    if unreadable.is_none() && !has_lost_end {
         return Ok(());
     }
     if let Ok(chain) = load::read_chain(store, executed) {
         if !is_sole_voter(prepared, load::last_tip(&chain.base, &chain.blocks).membership()) {
             return Ok(());
         }
-        // Loading never truncates such a block, so without the watermark the node would wait for its repair.
-        if last < chain.base.id().height {
-            return Err(store_error(format!(
-                "block {} is committed but corrupt, and the node cannot go on without it. It is the only voter. \
-                 Nothing was changed. If a learner has that block, remove {} and start again, so that the node \
-                 fetches it. Otherwise restore a copy of the directory, or a backup",
-                last.next(),
-                prepared.dir.join(WATERMARK_FILE).display()
-            )));
+        if let Some(height) = unreadable.filter(|height| *height <= chain.base.id().height) {
+            return Err(corrupt_commit(prepared, store, height, has_lost_end || chain.first_corrupt.is_some()));
         }
     }
-    let missing = accepted.height.since(last).max(1);
-    Err(lost_blocks(prepared, store.dir(), last, missing))
+    let last = unreadable.and_then(Height::previous).unwrap_or(tip);
+    Err(lost_blocks(prepared, store.dir(), last, accepted.height.since(last).max(1)))
 }
 
-/// The height up to which all blocks above `executed` can be read.
-fn last_readable_height(store: &Store, executed: Height) -> Result<Height, StoreError> {
-    let mut last = executed;
-    while last < store.tip().height {
-        match store.block(last.next()) {
-            Ok(_) => last = last.next(),
-            Err(error) if error.is_environmental() => return Err(error),
-            Err(_) => break,
+/// The first corrupt block up to `last` that has yet to be executed.
+pub(super) fn first_unreadable(store: &Store, last: Height) -> Result<Option<Height>, StartError> {
+    let executed = store.view().map_err(|error| store_error(store, &error))?.height();
+    for height in (executed.next().get()..=last.get()).map(Height) {
+        match store.block(height) {
+            Ok(_) => {}
+            Err(error) if error.is_environmental() => return Err(store_error(store, &error)),
+            Err(_) => return Ok(Some(height)),
         }
     }
-    Ok(last)
+    Ok(None)
+}
+
+fn store_error(store: &Store, error: &StoreError) -> StartError {
+    StartError::Store { data: store.dir().to_owned(), message: error.to_string() }
+}
+
+/// Loading never truncates a block that is known to be committed, so without the watermark a node waits for its repair.
+fn corrupt_commit(prepared: &PreparedNode, store: &Store, height: Height, has_lost_end: bool) -> StartError {
+    let loss =
+        if has_lost_end { "; that also gives up the acknowledged blocks that the log has lost at its end" } else { "" };
+    let message = format!(
+        "block {height} is committed but corrupt, and the node cannot go on without it. It is the only voter. Restore a \
+         copy of the directory, or a backup. If a learner has that block, you can instead remove {} and start again, so \
+         that the node fetches it{loss}",
+        prepared.dir.join(WATERMARK_FILE).display()
+    );
+    StartError::Store { data: store.dir().to_owned(), message }
 }
 
 /// Whether `membership` has no voter other than this node.
@@ -150,20 +163,23 @@ impl LoadedWatermark {
         startup: &StartupState,
     ) -> Result<(), StartError> {
         let tip = startup.tip.id();
-        let store_error =
-            |error: StoreError| StartError::Store { data: store.dir().to_owned(), message: error.to_string() };
         let recorded = self.watermark.unwrap_or_default();
-        let vote = store.vote().map_err(store_error)?;
+        let vote = store.vote().map_err(|error| store_error(store, &error))?;
         let is_stored = recorded.accepted.height <= tip.height && has_block(store, recorded.accepted);
         let is_rolled_back = recorded.start > starts || recorded.vote > vote.term;
         self.lost = (!is_stored).then_some(recorded.accepted).or(startup.lacking);
-        if is_stored && !is_rolled_back && startup.cut.is_none() && startup.lacking.is_none() {
+        let is_whole = is_stored && !is_rolled_back && startup.cut.is_none() && startup.lacking.is_none();
+        // By removing the watermark file, the operator has chosen to continue without the lost blocks.
+        let refuses_loss = is_sole_voter(prepared, startup.tip.membership()) && self.watermark.is_some();
+        if refuses_loss && let Some(height) = first_unreadable(store, startup.base.id().height)? {
+            return Err(corrupt_commit(prepared, store, height, !is_whole));
+        }
+        if is_whole {
             return Ok(());
         }
         let lacking = startup.lacking.map_or(Height::ZERO, |id| id.height);
         let missing = recorded.accepted.height.max(startup.cut.unwrap_or_default()).max(lacking).since(tip.height);
-        // By removing the watermark file, the operator has chosen to continue without the lost blocks.
-        if is_sole_voter(prepared, startup.tip.membership()) && self.watermark.is_some() {
+        if refuses_loss {
             return Err(lost_blocks(prepared, store.dir(), tip.height, missing));
         }
         tracing::error!(%tip, promised = %recorded.accepted, promised_term = %recorded.vote, term = %vote.term, missing,

@@ -279,10 +279,13 @@ impl Bench {
                 None => format!("{} s", self.seconds),
             };
             output.note(format_args!("sending for {length} with {} clients", self.clients));
-            // The session's client need not know the nodes that are not in the genesis.
+            // The session's client need not know the nodes that are not in the genesis. A node limits the connections of
+            // a key, so none of these stays open during the load.
             let observer = session.client_for(&membership)?;
             let before = resources::sample(&observer, nodes).await;
+            observer.close().await;
             let measured = load.run(output).await?;
+            let observer = session.client_for(&membership)?;
             let after = resources::sample(&observer, nodes).await;
             let versions = after.node_versions(&observer).await;
             observer.close().await;

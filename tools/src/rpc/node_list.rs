@@ -7,7 +7,6 @@ use quipu_client::Client;
 use quipu_client::protocol::Consistency;
 use quipu_ledger::membership::Membership;
 
-use super::membership::FetchedMembership;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::session::Session;
@@ -33,12 +32,12 @@ impl NodeList {
             tokio::time::sleep(MAX_LOCAL_READ_DELAY.min(timeout.div_f32(4.0))).await;
             session.membership(Consistency::Local, timeout).await
         });
-        let (active, local) = match select(Box::pin(FetchedMembership::read(&session.client, timeout)), local).await {
+        let (active, local) = match select(Box::pin(session.client.membership(timeout)), local).await {
             Either::Left((active, _)) => (active, None),
             Either::Right((local, active)) => (active.await, local),
         };
-        let membership = match active {
-            Ok(fetched) => Some(fetched.membership),
+        let membership = match active.map_err(CliError::from) {
+            Ok(membership) => Some(membership),
             Err(error) if error.is_from_agent() => return Err(error),
             Err(_) => local,
         };

@@ -41,6 +41,12 @@ fn commands_know_an_added_node_with_and_without_a_quorum() {
     wait_until("the added node is backed up", || {
         site.run("backup create --node newcomer --timeout 5s").code == Some(0)
     });
+
+    site.kill("a");
+    wait_until("doctor knows the node without any founder", || {
+        let checks = site.run("doctor newcomer").out;
+        checks.contains("learner") && !checks.contains("does not list this node")
+    });
 }
 
 fn a_running_top_shows_the_node_once_it_is_added(site: &Site) {

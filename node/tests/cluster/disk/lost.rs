@@ -2,6 +2,7 @@
 //! no peer can restore them. Peers reject a data directory other than the one in the membership.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -259,7 +260,7 @@ async fn the_founder_of_a_growing_network_is_told_truly_what_its_peers_can_repai
     assert!(write(&network, &client, "repaired", 1).await[0].version.height > last);
 
     // With a second voter, the founder recovers lost writes like any other node.
-    promote(&network, &client, slots[1]).await;
+    set_role(&network, &client, slots[1], NodeRole::Voter).await;
     write(&network, &client, "promoted", 3).await;
     network.kill(0);
     change_last(&dir, Family::Headers);
@@ -269,15 +270,34 @@ async fn the_founder_of_a_growing_network_is_told_truly_what_its_peers_can_repai
     client.close().await;
 }
 
-async fn promote(network: &Processes, client: &Client, slot: Slot) {
-    wait_for_async("the learner is promoted", async || {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_voter_of_a_network_that_has_shrunk_names_a_corrupt_committed_block() {
+    let (mut network, client, _) = start_written(2, 1).await;
+    let [kept, demoted] = network.founders()[..] else { panic!("two nodes were started") };
+    set_role(&network, &client, demoted, NodeRole::Learner).await;
+    network.converged_among(&[kept], &client).await;
+    let height = write(&network, &client, "alone", 3).await[0].version.height;
+    network.kill(0);
+    change(&network.dir(0), Family::Bodies, height);
+    let text = network.refused(0);
+    assert!(text.contains(&format!("block {height} is committed but corrupt")), "{text}");
+    assert!(!text.contains("Nothing was changed") && !text.contains("gives up"), "{text}");
+
+    let recover = Command::new(quipu_testkit::node_program()).args(["recover", "--dir"]).arg(network.dir(0)).output();
+    let warnings = String::from_utf8(recover.unwrap().stderr).unwrap();
+    assert!(warnings.contains(&format!("block {height} is committed but corrupt in this copy")), "{warnings}");
+    client.close().await;
+}
+
+async fn set_role(network: &Processes, client: &Client, slot: Slot, role: NodeRole) {
+    wait_for_async("the node has its new role", async || {
         let in_force = fetch_block(client, RequestBody::Membership, Duration::from_secs(5)).await?;
         let mut membership = in_force.membership().unwrap().clone();
-        if membership.outgoing.is_empty() && membership.voters().any(|voter| voter.slot == slot) {
+        if membership.outgoing.is_empty() && membership.node(slot).unwrap().role == role {
             return Ok(());
         }
         membership.outgoing.clear();
-        membership.nodes.iter_mut().for_each(|node| node.role = NodeRole::Voter);
+        membership.nodes.iter_mut().find(|node| node.slot == slot).unwrap().role = role;
         let request = codec::encode(&change_request::request(&in_force, membership, network.now()));
         Err(format!("{:?}", client.call(RequestBody::Change { request }, Duration::from_secs(1)).await))
     })

@@ -7,9 +7,11 @@ mod sample;
 mod screen;
 
 use std::io::{IsTerminal as _, stdout};
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::{Either, maybe_done, select};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use tokio::sync::mpsc;
 
@@ -17,6 +19,7 @@ use self::sample::{NodeSampler, TopView};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::rpc::node_list::NodeList;
 use crate::session::keys::until_declined;
 use crate::session::{Session, runtime};
 
@@ -75,17 +78,30 @@ async fn poll_nodes(session: &Session, sender: &mpsc::Sender<Result<TopView, Cli
     let mut sampler = NodeSampler::new(session).await?;
     let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut listed_at = Instant::now();
+    let timeout = sampler.timeout;
     loop {
-        ticker.tick().await;
-        if listed_at.elapsed() >= MEMBERSHIP_INTERVAL {
-            sampler.update_nodes(session).await?;
-            listed_at = Instant::now();
-        }
-        let view = sampler.sample().await?;
-        if sender.send(Ok(view)).await.is_err() {
-            return Ok(());
-        }
+        // Without a quorum this read takes its whole timeout, so the polls go on beside it.
+        let mut list = Box::pin(maybe_done(async {
+            tokio::time::sleep(MEMBERSHIP_INTERVAL).await;
+            NodeList::read(session, timeout).await
+        }));
+        let list = loop {
+            let mut poll = pin!(async {
+                ticker.tick().await;
+                sampler.sample().await
+            });
+            let view = match select(poll.as_mut(), list.as_mut()).await {
+                Either::Left((view, _)) => view,
+                Either::Right(((), poll)) => poll.await,
+            };
+            if sender.send(Ok(view?)).await.is_err() {
+                return Ok(());
+            }
+            if let Some(list) = list.as_mut().take_output() {
+                break list?;
+            }
+        };
+        sampler.update_nodes(list).await;
     }
 }
 

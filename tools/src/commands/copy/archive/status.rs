@@ -73,12 +73,12 @@ impl Status {
     }
 }
 
-/// The place that the first node of a development network archives to.
+/// The place that the founders of a development network archive to.
 fn development_place(global: &GlobalArgs) -> Result<String, CliError> {
     let configured = || {
-        let first = genesis_of(global).ok()?.membership().nodes.first()?.name.clone();
-        let (_, extra) = config::read_all(&global.network.as_ref()?.join(first)).ok()?;
-        Some(extra.archive?.place)
+        let dir = global.network.as_ref()?;
+        let place_of = |name: &str| Some(config::read_all(&dir.join(name)).ok()?.1.archive?.place);
+        genesis_of(global).ok()?.membership().nodes.iter().find_map(|node| place_of(&node.name))
     };
     configured().ok_or_else(|| {
         CliError::usage("no ring was given")

@@ -30,7 +30,7 @@ use crate::output::tolerance::Tolerance;
 use crate::output::unoptimised;
 use crate::rpc::connectivity::Connectivity;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::block_on;
+use crate::session::{block_on, local_membership};
 
 /// Default timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -69,16 +69,20 @@ pub(super) fn run_checks(
         }
         let mut bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
-        let mut current = read_membership(&bootstrap_client, timeout).await;
+        let mut current = read_membership(&bootstrap_client, timeout).await.map(|fetched| fetched.membership);
         // After a forced recovery, the time may have gone to founding nodes that are lost.
         if current.is_none() && running {
             let own = Client::new(vec![own_endpoint(prepared, &key)], &key, settings())?;
-            current = FetchedMembership::read(&own, timeout).await.ok();
+            let local = async {
+                let membership = local_membership(&own, &prepared.genesis, timeout).await;
+                membership.filter(|membership| membership != prepared.genesis.membership())
+            };
+            current = or_else(own.membership(timeout), local).await;
             let unused = if current.is_some() { std::mem::replace(&mut bootstrap_client, own) } else { own };
             unused.close().await;
         }
         let (membership, client) = match current {
-            Some(FetchedMembership { membership, .. }) => {
+            Some(membership) => {
                 let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
                 let client = Client::with_contacts(endpoints, contacts, &key, settings())?;
                 client.resolve_names().await;

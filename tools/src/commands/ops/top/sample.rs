@@ -70,7 +70,7 @@ pub(super) struct StageView {
 pub(super) struct NodeSampler {
     network: String,
     pub(super) list: NodeList,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     previous: HashMap<Slot, (Instant, NodeMetrics)>,
     /// The highest executed height of the last poll.
     highest: u64,
@@ -91,16 +91,17 @@ impl NodeSampler {
     }
 
     /// Takes up the nodes that were added, moved or removed meanwhile.
-    pub(super) async fn update_nodes(&mut self, session: &Session) -> Result<(), CliError> {
-        let list = NodeList::read(session, self.timeout).await?;
-        if !list.is_assumed && list.membership.nodes != self.list.membership.nodes {
+    pub(super) async fn update_nodes(&mut self, list: NodeList) {
+        let known = &self.list.membership;
+        let read = &list.membership;
+        // Without a quorum, a node that lags may have sent the list.
+        if !list.is_assumed && read.nodes != known.nodes && read.next_slot >= known.next_slot {
             let former = std::mem::replace(&mut self.list, list);
             // An assumed list has the session's client, which is still needed.
             if !former.is_assumed {
                 former.client.close().await;
             }
         }
-        Ok(())
     }
 
     /// Polls all nodes concurrently. Fails only if the ssh-agent does, which must not show the nodes as down.
