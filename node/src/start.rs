@@ -137,7 +137,8 @@ pub enum StartError {
         "the store in {data} ends at block {tip}; {missing} blocks or more that this node had stored and \
          acknowledged are missing or corrupt. As of that block it is the only voter, so no other node can \
          supply them. Restore a copy of the directory that has them. To continue without them and lose \
-         acknowledged transactions, remove {watermark}; never do that if they may have added a voter"
+         acknowledged transactions, stop the learners that have them and remove {watermark}. Never do that if \
+         those blocks may have added a voter"
     )]
     LostBlocks {
         /// The data directory.
@@ -424,6 +425,10 @@ async fn start_and_serve(
     let executed = executor.executed();
     let startup = load::read_with_engine(engine, &store, executed, &options, clock.now(), &mut SystemEntropy)
         .map_err(store_error)?;
+    if store.had_corrupt_tail() {
+        // Opening has removed that tail. Without this record, a start that is refused now would succeed when repeated.
+        store.write_log(&[LogChange::Recover(startup.lacking)], true).map_err(from_store)?;
+    }
     watermark.compare(prepared, &store, starts, &startup)?;
     if let Some(from) = startup.cut {
         tracing::error!(%from, "corrupt block above the executed height; truncating the log to fetch it again");

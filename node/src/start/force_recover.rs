@@ -160,10 +160,12 @@ impl Survivor {
         rollback_check::check_sole_voter(prepared, &store, recorded)?;
         let executed = store.view().map_err(|error| store_error(&store, &error))?.height();
         let chain = load::read_chain(&store, executed).map_err(|error| store_error(&store, &error))?;
-        if let Some(height) = rollback_check::first_unreadable(&store, chain.base.id().height)? {
+        // This only warns, so an I/O error must not prevent the recovery.
+        if let Ok(Some(height)) = rollback_check::first_unreadable(&store, chain.base.id().height) {
             tracing::warn!(
-                "block {height} is committed but corrupt in this copy. After a recovery, the node can execute nothing \
-                 until a kept node sends that block. Look for a better copy first"
+                "block {height} is committed but corrupt in this copy. Look for a better copy first. After a recovery, \
+                 this node starts only if you remove its {WATERMARK_FILE} file, and then waits for a kept node to send \
+                 that block"
             );
         }
         let tip = load::last_tip(&chain.base, &chain.blocks);

@@ -100,8 +100,12 @@ fn store_error(store: &Store, error: &StoreError) -> StartError {
 
 /// Loading never truncates a block that is known to be committed, so without the watermark a node waits for its repair.
 fn corrupt_commit(prepared: &PreparedNode, store: &Store, height: Height, has_lost_end: bool) -> StartError {
-    let loss =
-        if has_lost_end { "; that also gives up the acknowledged blocks that the log has lost at its end" } else { "" };
+    let loss = if has_lost_end {
+        ". That also gives up the acknowledged blocks that the log has lost at its end, so never do it if they may have \
+         added a voter"
+    } else {
+        ""
+    };
     let message = format!(
         "block {height} is committed but corrupt, and the node cannot go on without it. It is the only voter. Restore a \
          copy of the directory, or a backup. If a learner has that block, you can instead remove {} and start again, so \
@@ -111,9 +115,9 @@ fn corrupt_commit(prepared: &PreparedNode, store: &Store, height: Height, has_lo
     StartError::Store { data: store.dir().to_owned(), message }
 }
 
-/// Whether `membership` has no voter other than this node.
+/// Whether `membership` has no voter other than this node, not even an outgoing one.
 fn is_sole_voter(prepared: &PreparedNode, membership: &Membership) -> bool {
-    let mut voters = membership.voters();
+    let mut voters = membership.voters().chain(&membership.outgoing);
     voters.all(|voter| voter.incarnation == prepared.incarnation)
 }
 
@@ -168,13 +172,14 @@ impl LoadedWatermark {
         let is_stored = recorded.accepted.height <= tip.height && has_block(store, recorded.accepted);
         let is_rolled_back = recorded.start > starts || recorded.vote > vote.term;
         self.lost = (!is_stored).then_some(recorded.accepted).or(startup.lacking);
-        let is_whole = is_stored && !is_rolled_back && startup.cut.is_none() && startup.lacking.is_none();
+        let has_lost_end = !is_stored || startup.cut.is_some() || startup.lacking.is_some();
         // By removing the watermark file, the operator has chosen to continue without the lost blocks.
         let refuses_loss = is_sole_voter(prepared, startup.tip.membership()) && self.watermark.is_some();
-        if refuses_loss && let Some(height) = first_unreadable(store, startup.base.id().height)? {
-            return Err(corrupt_commit(prepared, store, height, !is_whole));
+        // After an I/O error the node starts, because it tries such a block again and asks its peers for it.
+        if refuses_loss && let Ok(Some(height)) = first_unreadable(store, startup.base.id().height) {
+            return Err(corrupt_commit(prepared, store, height, has_lost_end));
         }
-        if is_whole {
+        if !has_lost_end && !is_rolled_back {
             return Ok(());
         }
         let lacking = startup.lacking.map_or(Height::ZERO, |id| id.height);

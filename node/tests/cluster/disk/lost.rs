@@ -270,12 +270,38 @@ async fn the_founder_of_a_growing_network_is_told_truly_what_its_peers_can_repai
     client.close().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_voter_of_a_network_that_has_shrunk_names_a_corrupt_committed_block() {
-    let (mut network, client, _) = start_written(2, 1).await;
+/// Starts two voters, and makes the second a learner.
+async fn start_shrunk() -> (Processes, Client) {
+    let (network, client, _) = start_written(2, 1).await;
     let [kept, demoted] = network.founders()[..] else { panic!("two nodes were started") };
     set_role(&network, &client, demoted, NodeRole::Learner).await;
     network.converged_among(&[kept], &client).await;
+    (network, client)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_voter_refuses_every_start_after_a_corrupt_tail_that_its_watermark_does_not_cover() {
+    let (mut network, client) = start_shrunk().await;
+    network.stop(1);
+    let dir = network.dir(0);
+    let earlier = std::fs::read(dir.join(watermark::WATERMARK_FILE)).unwrap();
+    write(&network, &client, "alone", 3).await;
+    network.kill(0);
+    std::fs::write(dir.join(watermark::WATERMARK_FILE), earlier).unwrap();
+    change_last(&dir, Family::Headers);
+    for _ in 0..2 {
+        let text = network.refused(0);
+        assert!(text.contains("To continue without them"), "{text}");
+    }
+    std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
+    network.launch(0);
+    write(&network, &client, "after", 1).await;
+    client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_voter_of_a_network_that_has_shrunk_names_a_corrupt_committed_block() {
+    let (mut network, client) = start_shrunk().await;
     let height = write(&network, &client, "alone", 3).await[0].version.height;
     network.kill(0);
     change(&network.dir(0), Family::Bodies, height);

@@ -92,10 +92,7 @@ impl NodeSampler {
 
     /// Takes up the nodes that were added, moved or removed meanwhile.
     pub(super) async fn update_nodes(&mut self, list: NodeList) {
-        let known = &self.list.membership;
-        let read = &list.membership;
-        // Without a quorum, a node that lags may have sent the list.
-        if !list.is_assumed && read.nodes != known.nodes && read.next_slot >= known.next_slot {
+        if !list.is_assumed && list.membership.nodes != self.list.membership.nodes {
             let former = std::mem::replace(&mut self.list, list);
             // An assumed list has the session's client, which is still needed.
             if !former.is_assumed {
