@@ -209,9 +209,10 @@ fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
         export.put(block, None).unwrap();
     }
     export.end().unwrap();
+    // The node may have stopped with uncommitted blocks, which an export omits.
+    let changes = [LogChange::Truncate { from: upgrade.header().height }, LogChange::Append(upgrade)];
     for data in ["node1/data", "backup/data"] {
-        let store = Store::open(&network.path(data)).unwrap();
-        store.write_log(&[LogChange::Append(upgrade.clone())], true).unwrap();
+        Store::open(&network.path(data)).unwrap().write_log(&changes, true).unwrap();
     }
     let mut manifest = BackupManifest::read(&network.path("backup")).unwrap();
     manifest.files.clear();
