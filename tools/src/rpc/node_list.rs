@@ -12,7 +12,7 @@ use crate::output::Output;
 use crate::session::Session;
 
 /// The longest wait for a linearizable read before a local one starts beside it.
-const MAX_LOCAL_READ_DELAY: Duration = Duration::from_secs(3);
+pub(crate) const MAX_LOCAL_READ_DELAY: Duration = Duration::from_secs(3);
 
 /// A membership, and a client for its nodes.
 pub(crate) struct NodeList {

@@ -113,7 +113,7 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
 #[test]
 #[ignore = "a benchmark: it prints figures and takes minutes"]
 fn measure_a_wide_area_network() {
-    let quality = Quality { round_trip: Duration::from_millis(150), loss: 0.01, bits_per_second: 100_000_000 };
+    let quality = Quality { loss: 0.01, ..Quality::lossless(150, 100_000_000) };
     for _ in 0..quipu_testkit::number("QUIPU_ROUNDS", 1) {
         for (election_ms, heartbeat_ms) in [(300, 50), (1_000, 100)] {
             let timing = format!("\n[timing]\nelection_ms = {election_ms}\nheartbeat_ms = {heartbeat_ms}\n");

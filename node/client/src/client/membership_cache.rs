@@ -4,12 +4,14 @@
 //! node gains nothing that it could not gain by sending the block.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use quipu_ledger::block::Block;
+use quipu_ledger::membership::Membership;
 
-use super::KnownNetwork;
 use super::known_network::{read_block, write_block};
+use super::{Client, KnownNetwork};
 
 /// A smaller block arrives in one round trip, so asking for its hash first would save nothing.
 const MIN_BYTES: usize = 16 * 1024;
@@ -21,6 +23,19 @@ pub(super) struct MembershipCache {
     file: Option<PathBuf>,
     /// `None` until the file has been read.
     last: Mutex<Option<Block>>,
+    /// Whether a node has told this client that `last` is current.
+    is_confirmed: AtomicBool,
+}
+
+impl Client {
+    /// The result of this client's last successful [`Self::membership`] or a similar read. This sends no request.
+    #[doc(hidden)] // For the command line.
+    #[must_use]
+    pub fn last_read_membership(&self) -> Option<Membership> {
+        let cache = &self.0.last_membership;
+        let is_confirmed = cache.is_confirmed.load(Ordering::Acquire);
+        cache.last.lock().as_ref().filter(|_| is_confirmed)?.membership().cloned()
+    }
 }
 
 impl MembershipCache {
@@ -29,6 +44,7 @@ impl MembershipCache {
             first: Some(network.membership_block().clone()),
             file: network.cache_file().map(|file| file.with_extension("unverified")),
             last: Mutex::default(),
+            is_confirmed: AtomicBool::new(false),
         }
     }
 
@@ -42,8 +58,14 @@ impl MembershipCache {
         last.clone().filter(|block| block.size() >= MIN_BYTES)
     }
 
+    /// Records that a node has named the block of [`Self::get`] as current.
+    pub(super) fn confirm(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
+    }
+
     pub(super) fn set(&self, block: &Block) {
         *self.last.lock() = Some(block.clone());
+        self.confirm();
         if let Some(file) = self.file.as_deref().filter(|_| block.size() >= MIN_BYTES)
             && let Err(error) = write_block(file, block)
         {

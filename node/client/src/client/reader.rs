@@ -274,6 +274,7 @@ impl Reader {
             && let Some(summary) = Box::pin(self.client.membership_summary(self.node, self.timeout)).await?
             && summary.block == cached.id()
         {
+            cache.confirm();
             return Ok(cached);
         }
         let reader = Self { timeout: deadline.remaining(), ..self.clone() };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::run::founding::Founding;
 use crate::site::Site;
-use crate::site::link::{Links, Quality};
+use crate::site::link::{INITIAL_MTU, Links, Quality};
 use crate::slow_links::init_behind;
 
 /// The traffic of some clients. The requests inside a QUIC connection are encrypted, and count only as bytes.
@@ -42,11 +42,16 @@ impl Deref for Counted {
 
 impl Counted {
     pub(super) fn start() -> Self {
+        Self::start_behind(0)
+    }
+
+    /// The link to the first voter's address has this round trip.
+    pub(super) fn start_behind(round_trip_ms: u64) -> Self {
         let empty = String::new;
         let http = Arc::default();
         let mut network =
             Self { site: Site::new(), links: Links::new(), voter: empty(), direct: empty(), url: empty(), http };
-        network.init("a");
+        network.init("a", round_trip_ms);
         Founding::new(network.dir())
             .organisation("one", "administrator.key", "client=client.key", &["a".to_owned()])
             .sign("--name aged --namespace default=role:writer --max-lifetime 30s");
@@ -55,8 +60,8 @@ impl Counted {
         network
     }
 
-    fn init(&mut self, name: &str) {
-        self.direct = init_behind(&mut self.site, &self.links, name, Quality::lossless(0, 1_000_000_000));
+    fn init(&mut self, name: &str, round_trip_ms: u64) {
+        self.direct = init_behind(&mut self.site, &self.links, name, link(round_trip_ms));
         self.url = relay_http(self.direct.clone(), Arc::clone(&self.http));
         self.voter = name.to_owned();
     }
@@ -65,7 +70,7 @@ impl Counted {
     pub(super) fn replace_voter(&mut self, name: &str, keep_blocks: usize) {
         let old = self.voter.clone();
         let old_contact = self.direct_contact();
-        self.init(name);
+        self.init(name, 0);
         self.configure(name, |config| {
             let config = config.replace("keep_blocks = 0", &format!("keep_blocks = {keep_blocks}"));
             format!("contacts = [{old_contact:?}]\n{config}")
@@ -88,9 +93,9 @@ impl Counted {
         format!("--contact {}", self.direct_contact())
     }
 
-    /// The option with which a command takes a link of this quality. That traffic is counted too.
-    pub(super) fn contact_over(&self, quality: Quality) -> String {
-        format!("--contact {}@{}", self.key(&self.voter), self.links.to(&self.direct, quality))
+    /// The option with which a command takes a link with this round trip. That traffic is counted too.
+    pub(super) fn contact_over(&self, round_trip_ms: u64) -> String {
+        format!("--contact {}@{}", self.key(&self.voter), self.links.to(&self.direct, link(round_trip_ms)))
     }
 
     pub(super) fn cost(&self, work: impl FnOnce()) -> Cost {
@@ -101,6 +106,11 @@ impl Counted {
         let http = *self.http.lock();
         Cost { sent: http.sent + sent - sent_before, received: http.received + received - received_before, ..http }
     }
+}
+
+/// A link that no MTU probe passes. How many of those QUIC sends depends on how long a connection lasts.
+fn link(round_trip_ms: u64) -> Quality {
+    Quality { mtu: INITIAL_MTU, ..Quality::lossless(round_trip_ms, 1_000_000_000) }
 }
 
 /// Returns the URL of a relay that adds its traffic to `cost`.

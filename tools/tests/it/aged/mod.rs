@@ -4,28 +4,42 @@
 mod counted;
 mod everyday;
 
-mod full_tier {
-    use std::fmt::Write as _;
+use std::fmt::Write as _;
 
+use self::counted::Counted;
+use self::everyday::new_key;
+
+/// Makes the membership larger than 50,000 bytes.
+fn add_staff(network: &Counted) {
+    let mut members = "name,key,roles\n".to_owned();
+    (0..1_000).for_each(|number| writeln!(members, "staff-{number},{},writer", new_key()).unwrap());
+    network.write("staff.csv", members);
+    network.ok(&format!("member add --file staff.csv {}", network.bypass()));
+}
+
+/// Regression: to learn whether a node's disk was full, a revocation downloaded the membership again in every second.
+#[test]
+fn a_slow_revocation_does_not_keep_downloading_the_membership() {
+    quipu_testkit::needs_quiet("it counts the traffic of a command, and background writes would add theirs");
+    let network = Counted::start_behind(150);
+    add_staff(&network);
+    let received = network.cost(|| drop(network.ok("member revoke staff-1"))).received;
+    println!("received {received} bytes");
+    // It reads the new membership, and does so twice if a loaded node lets that request time out.
+    assert!((50_000..150_000).contains(&received));
+}
+
+mod full_tier {
     use quipu_testkit::{by_tier, wait_until};
     use serde_json::Value;
 
-    use super::counted::Counted;
-    use super::everyday::{self, new_key};
+    use super::{Counted, add_staff, everyday, new_key};
     use crate::run::{assert_has, number};
-    use crate::site::link::Quality;
     use crate::slow_links::fill;
 
     /// What an aged network may add to a command's bytes. Its proofs pass the replaced voters, and their paths are longer.
     /// One membership has over 50,000.
     const SLACK_BYTES: usize = 16_000;
-
-    fn add_staff(network: &Counted) {
-        let mut members = "name,key,roles\n".to_owned();
-        (0..1_000).for_each(|number| writeln!(members, "staff-{number},{},writer", new_key()).unwrap());
-        network.write("staff.csv", members);
-        network.ok("member add --file staff.csv");
-    }
 
     fn change_roles(network: &Counted, times: usize) {
         for _ in 0..times {
@@ -60,7 +74,7 @@ mod full_tier {
             network.replace_voter(name, blocks / 2);
         }
         // A listing outlasts --timeout while it makes progress. This one reads over 15 memberships in turn.
-        let slow = network.contact_over(Quality::lossless(400, 1_000_000_000));
+        let slow = network.contact_over(400);
         network.ok(&format!("request list --timeout 4s {slow}"));
         change_roles(&network, changes / 2);
         // A run signs its transactions first, and those of a longer one would expire.

@@ -2,10 +2,13 @@
 
 use std::fs;
 
+use quipu_crypto::key::SecretKey;
 use quipu_testkit::wait_until;
 
 use crate::organisations::{BOTH, Network};
+use crate::run::daemon::free_address;
 use crate::run::{assert_has, text};
+use crate::site::Site;
 
 #[test]
 fn a_node_starts_another_archive_only_when_it_is_told_to() {
@@ -51,6 +54,30 @@ fn a_node_starts_another_archive_only_when_it_is_told_to() {
     wait_until("there is a new archive", || is_content(&network));
 }
 
+/// The client has no cached membership, and the only node that it knows from the genesis has room.
+#[test]
+fn a_member_is_revoked_while_the_disk_of_an_added_voter_is_full() {
+    let mut site = Site::of(&["a"]);
+    site.init("b", &free_address(), &[]);
+    site.start_all();
+    site.ok("node add b/node.pub.toml --timeout 60s");
+    site.ok("node promote b --timeout 60s");
+    site.ok(&format!("member add thief {} --timeout 60s", SecretKey::generate().unwrap().public()));
+    site.kill("b");
+    site.configure("b", |config| without_room(&config));
+    site.start("b");
+    wait_until("the disk is full", || site.log("b").contains("the disk is nearly full"));
+    site.variables.push(("XDG_CACHE_HOME", site.path("empty").display().to_string()));
+    site.ok("member revoke thief --timeout 90s");
+    assert_has(&site.log("b"), "an administrator has opened the disk's reserve");
+}
+
+/// A node's configuration with a reserve that is larger than the disk.
+fn without_room(config: &str) -> String {
+    let line = config.lines().find(|line| line.starts_with("min_free_mib")).unwrap();
+    config.replace(line, "min_free_mib = 1048576")
+}
+
 #[test]
 fn members_are_revoked_while_every_disk_is_full() {
     let nodes = ["acme", "bank", "city"];
@@ -58,10 +85,7 @@ fn members_are_revoked_while_every_disk_is_full() {
     network.change("organisation delegate city --timeout 60s");
     for node in nodes {
         network.stop(node);
-        network.configure(node, |config| {
-            let line = config.lines().find(|line| line.starts_with("min_free_mib")).unwrap();
-            config.replace(line, "min_free_mib = 1048576")
-        });
+        network.configure(node, |config| without_room(&config));
     }
     for node in nodes {
         network.start(node);

@@ -11,8 +11,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-/// Largest datagram that passes, as on Ethernet.
-const MTU: usize = 1_472;
+/// The largest UDP payload on Ethernet.
+const ETHERNET_MTU: usize = 1_472;
+/// The size with which QUIC starts. It finds out whether larger datagrams pass by sending probes.
+pub(crate) const INITIAL_MTU: usize = 1_200;
 /// A datagram that would wait longer than this for its turn is dropped.
 const QUEUE: Duration = Duration::from_millis(100);
 
@@ -23,11 +25,18 @@ pub(crate) struct Quality {
     /// Share of the datagrams that is lost.
     pub(crate) loss: f64,
     pub(crate) bits_per_second: u64,
+    /// The largest datagram that passes.
+    pub(crate) mtu: usize,
 }
 
 impl Quality {
     pub(crate) fn lossless(round_trip_ms: u64, bits_per_second: u64) -> Self {
-        Self { round_trip: Duration::from_millis(round_trip_ms), loss: 0.0, bits_per_second }
+        Self { round_trip: Duration::from_millis(round_trip_ms), loss: 0.0, bits_per_second, mtu: ETHERNET_MTU }
+    }
+
+    /// The bytes that a datagram adds to the traffic. A probe that is too large for the link adds none.
+    const fn counted(self, length: usize) -> usize {
+        if length > self.mtu { 0 } else { length }
     }
 }
 
@@ -78,7 +87,7 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, traffi
     let mut senders: HashMap<SocketAddr, Direction> = HashMap::new();
     let mut buffer = vec![0; 65_536];
     while let Ok((length, sender)) = front.recv_from(&mut buffer).await {
-        traffic.inbound.fetch_add(counted(length), Ordering::Relaxed);
+        traffic.inbound.fetch_add(quality.counted(length), Ordering::Relaxed);
         if let Some(direction) = senders.get_mut(&sender) {
             direction.send(&buffer[..length]);
             continue;
@@ -92,16 +101,11 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, traffi
         tokio::spawn(async move {
             let mut buffer = vec![0; 65_536];
             while let Ok(length) = back.recv(&mut buffer).await {
-                traffic.outbound.fetch_add(counted(length), Ordering::Relaxed);
+                traffic.outbound.fetch_add(quality.counted(length), Ordering::Relaxed);
                 answers.send(&buffer[..length]);
             }
         });
     }
-}
-
-/// QUIC's probes for a larger MTU are left out, because their number depends on how long a connection lasts.
-const fn counted(length: usize) -> usize {
-    if length > MTU { 0 } else { length }
 }
 
 /// One direction of a link.
@@ -126,7 +130,7 @@ impl Direction {
 
     fn send(&mut self, datagram: &[u8]) {
         let now = Instant::now();
-        if datagram.len() > MTU || self.busy_until > now + QUEUE || rand::random_bool(self.quality.loss) {
+        if datagram.len() > self.quality.mtu || self.busy_until > now + QUEUE || rand::random_bool(self.quality.loss) {
             return;
         }
         let transmission = Duration::from_nanos(datagram.len() as u64 * 8_000_000_000 / self.quality.bits_per_second);

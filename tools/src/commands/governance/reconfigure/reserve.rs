@@ -1,14 +1,17 @@
 //! Lets a revocation through while the nodes' disks are full, which the member to be revoked may have caused.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::future::pending;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, ExtendedRequestBody};
 use quipu_crypto::id::Slot;
 use quipu_ledger::membership::Membership;
+use tokio::time::sleep;
 
+use crate::rpc::node_list::MAX_LOCAL_READ_DELAY;
 use crate::session::Session;
 use crate::session::keys::SharedKey;
 
@@ -35,33 +38,48 @@ pub(crate) fn ends_member_key(before: &Membership, after: &Membership) -> bool {
 }
 
 async fn keep_open(session: &Session, administrators: &[SharedKey]) -> Infallible {
-    let mut opened = None;
+    let Some((client, slots)) = connect_when_full(session, administrators).await else { return pending().await };
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        if opened.is_none() && !administrators.is_empty() {
-            opened = connect(session, administrators).await;
-        }
-        if let Some((client, slots)) = &opened {
-            // A node that is not full ignores the request, and `work` reports one that does not respond.
-            join_all(
-                slots.iter().map(|slot| client.call_extended(ExtendedRequestBody::UseReserve, Some(*slot), INTERVAL)),
-            )
-            .await;
-        }
+        // A node that is not full ignores the request, and `work` reports one that does not respond.
+        let open = |slot: &Slot| client.call_extended(ExtendedRequestBody::UseReserve, Some(*slot), INTERVAL);
+        join_all(slots.iter().map(open)).await;
+        sleep(INTERVAL).await;
     }
 }
 
-/// An administrator's client and the nodes' slots, if a node is full. The administrator's key connects only then,
-/// because an agent may ask for a confirmation.
-async fn connect(session: &Session, administrators: &[SharedKey]) -> Option<(Client, Vec<Slot>)> {
-    let membership = session.membership(Consistency::Local, INTERVAL).await?;
+/// Waits until a node is full, and returns an administrator's client and the nodes' slots. The administrator's key
+/// connects only then, because an agent may ask for a confirmation.
+async fn connect_when_full(session: &Session, administrators: &[SharedKey]) -> Option<(Client, Vec<Slot>)> {
+    if administrators.is_empty() {
+        return None;
+    }
+    let membership = await_membership(session).await;
+    let is_listed = |key: &&SharedKey| membership.organisations.iter().any(|listed| listed.key == key.public());
+    let key = administrators.iter().find(is_listed)?;
+    let slots = Vec::from_iter(membership.nodes.iter().map(|node| node.slot));
     let observer = session.client_for(&membership).ok()?;
     let is_full = async |slot| observer.reader(INTERVAL).node(slot).status().await.is_ok_and(|status| status.disk.full);
-    let answers = join_all(membership.nodes.iter().map(|node| is_full(node.slot))).await;
+    while !join_all(slots.iter().copied().map(is_full)).await.contains(&true) {
+        sleep(INTERVAL).await;
+    }
     observer.close().await;
-    let key =
-        administrators.iter().find(|key| membership.organisations.iter().any(|listed| listed.key == key.public()));
-    let key = key.filter(|_| answers.contains(&true))?;
-    let client = session.reopen_with(key).ok()?.client_for(&membership).ok()?;
-    Some((client, membership.nodes.iter().map(|node| node.slot).collect()))
+    Some((session.reopen_with(key).ok()?.client_for(&membership).ok()?, slots))
+}
+
+/// The membership that the work has read, because another download would compete with the work on a slow link. Full
+/// nodes can hold that read up, and then the membership of any node will do.
+async fn await_membership(session: &Session) -> Membership {
+    let started = Instant::now();
+    let timeout = session.read_timeout();
+    loop {
+        sleep(INTERVAL).await;
+        if let Some(membership) = session.client.last_read_membership() {
+            return membership;
+        }
+        if started.elapsed() >= MAX_LOCAL_READ_DELAY.min(timeout.div_f32(4.0))
+            && let Some(membership) = session.membership(Consistency::Local, timeout).await
+        {
+            return membership;
+        }
+    }
 }
