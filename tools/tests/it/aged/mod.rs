@@ -19,20 +19,21 @@ fn add_staff(network: &Counted) {
 
 /// Regression: to learn whether a node's disk was full, a revocation downloaded the membership again in every second.
 #[test]
-fn a_slow_revocation_does_not_keep_downloading_the_membership() {
+fn a_slow_revocation_does_not_download_a_cached_membership() {
     quipu_testkit::needs_quiet("it counts the traffic of a command, and background writes would add theirs");
     let network = Counted::start_behind(150);
     add_staff(&network);
-    let received = network.cost(|| drop(network.ok("member revoke staff-1"))).received;
+    network.ok(&format!("organisation delegate one {}", network.bypass()));
+    let received = network.cost(|| drop(network.ok("member revoke staff-1 --alone --timeout 60s"))).received;
     println!("received {received} bytes");
-    // It reads the new membership, and does so twice if a loaded node lets that request time out.
-    assert!((50_000..150_000).contains(&received));
+    assert!((1..50_000).contains(&received));
 }
 
 mod full_tier {
     use quipu_testkit::{by_tier, wait_until};
     use serde_json::Value;
 
+    use super::counted::Cost;
     use super::{Counted, add_staff, everyday, new_key};
     use crate::run::{assert_has, number};
     use crate::slow_links::fill;
@@ -40,6 +41,8 @@ mod full_tier {
     /// What an aged network may add to a command's bytes. Its proofs pass the replaced voters, and their paths are longer.
     /// One membership has over 50,000.
     const SLACK_BYTES: usize = 16_000;
+    /// The joint block of a change has the membership twice.
+    const JOINT_BLOCK_BYTES: usize = 114_000;
 
     fn change_roles(network: &Counted, times: usize) {
         for _ in 0..times {
@@ -47,13 +50,12 @@ mod full_tier {
         }
     }
 
-    /// Whether one of three further runs of the command `what` sends about `young_bytes`.
-    fn later_runs_send_no_more(network: &Counted, what: &str, young_bytes: usize) -> bool {
+    /// Whether one of three further runs of the command `what` has a cost that `fits`.
+    fn a_later_run_fits(network: &Counted, what: &str, fits: impl Fn(&Cost) -> bool) -> bool {
         (0..3).any(|_| {
             let age = format!("later{}", rand::random::<u32>());
             network.put(&format!("{age}-versions"));
-            let costs = everyday::costs(network, &age);
-            costs.iter().any(|(command, cost)| *command == what && cost.sent <= young_bytes + SLACK_BYTES)
+            everyday::costs(network, &age).iter().any(|(command, cost)| *command == what && fits(cost))
         })
     }
 
@@ -101,14 +103,20 @@ mod full_tier {
                 assert!(aged.received < 100_000 && aged.sent < 50_000, "more than one membership: {aged:?}");
                 continue;
             }
-            // A change has a whole membership, and is sent again each time that the leader cannot propose yet. On BFT that is
-            // usual, so the bytes sent depend on timing. On Raft it is rare, so a later run shows what age adds.
-            let is_sent_again = young.sent > 50_000
-                && aged.sent > young.sent + SLACK_BYTES
-                && (quipu_testkit::is_bft() || later_runs_send_no_more(&network, what, young.sent));
-            let has_grown = aged.received > young.received + SLACK_BYTES
-                || (aged.sent > young.sent + SLACK_BYTES && !is_sent_again)
-                || aged.http_requests > young.http_requests + 1;
+            let fits =
+                |cost: &Cost| cost.sent <= young.sent + SLACK_BYTES && cost.received <= young.received + SLACK_BYTES;
+            // A change has a whole membership, and is sent again each time that the leader cannot propose yet. The command
+            // also reads the joint block if it polls before the final one. On BFT both are usual. On Raft they are rare, so
+            // a later run shows what age adds.
+            let is_timing = || {
+                if quipu_testkit::is_bft() {
+                    aged.received <= young.received + SLACK_BYTES + JOINT_BLOCK_BYTES
+                } else {
+                    a_later_run_fits(&network, what, fits)
+                }
+            };
+            let is_change = young.sent > 50_000;
+            let has_grown = !(fits(aged) || is_change && is_timing()) || aged.http_requests > young.http_requests + 1;
             let has_fetched_members = everyday::is_plain(what) && aged.received > 40_000;
             grown.extend((has_grown || has_fetched_members).then_some(*what));
         }
