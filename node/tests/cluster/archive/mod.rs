@@ -32,6 +32,12 @@ fn archive_in(place: impl AsRef<Path>) -> String {
     format!("[archive]\nplace = '{place}'\ninterval_seconds = 1\nsegment_blocks = 8\n")
 }
 
+/// The name of the full segment with the block at `height`. Background writes can push any block out of the first.
+fn segment_of(height: Height) -> String {
+    let first = height.get() / 8 * 8;
+    format!("{first:012}-{:012}.qseg", first + 7)
+}
+
 /// Flips bits all over a segment.
 fn damage(segment: &Path) {
     edit(segment, |bytes| {
@@ -39,7 +45,7 @@ fn damage(segment: &Path) {
     });
 }
 
-/// Replaces the first segment with a well-formed one in which the block at `height` has the previous block's signature.
+/// Replaces a segment with a well-formed one in which the block at `height` has the previous block's signature.
 fn forge_signature(place: &Path, height: Height) {
     let connect = |place: &Path| Location::Directory(place.to_owned()).connect(|| panic!("not in S3")).unwrap();
     let sound = Archive::open(connect(place)).unwrap();
@@ -48,7 +54,7 @@ fn forge_signature(place: &Path, height: Height) {
     let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
     let mut reader = ArchiveReader::new(&sound, Height::ZERO).unwrap();
     let mut previous = None;
-    while writer.stored().is_none() {
+    while writer.stored() < Some(height) {
         let recorded = reader.next_block().unwrap().unwrap();
         let block = recorded.block();
         let own = recorded.block().signature().copied();
@@ -58,7 +64,8 @@ fn forge_signature(place: &Path, height: Height) {
         writer.push(&recorded.unwrap()).unwrap();
         previous = own;
     }
-    fs::copy(scratch.path().join(FIRST_SEGMENT), place.join(FIRST_SEGMENT)).unwrap();
+    let segment = segment_of(height);
+    fs::copy(scratch.path().join(&segment), place.join(&segment)).unwrap();
 }
 
 /// Sets the key `old` twice, so that its first value is only in a block.
@@ -112,9 +119,8 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
 
 /// Checks that reads of a pruned block blame the archive, and that the node still commits and repairs nothing.
 fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStatus, reason: &str) {
-    let ResponseBody::Unavailable(unavailable) = network.call(node, &receipt_request(first)) else {
-        panic!("the receipt was served")
-    };
+    let response = network.call(node, &receipt_request(first));
+    let ResponseBody::Unavailable(unavailable) = response else { panic!("not refused: {response:?}") };
     let message = unavailable.to_string();
     assert!(message.contains("archive read failed") && message.contains(reason), "{message}");
     let problem = http::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
@@ -297,14 +303,15 @@ mod full_tier {
         let response = network.call(without_archive, &receipt_request(&written[0]));
         assert!(matches!(response, ResponseBody::Proof { .. }), "{response:?}");
 
-        let sound = fs::read(place.join(FIRST_SEGMENT)).unwrap();
-        damage(&place.join(FIRST_SEGMENT));
+        let segment = place.join(segment_of(written[0].version.height));
+        let sound = fs::read(&segment).unwrap();
+        damage(&segment);
         network.restart(0, &sections);
         assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
-        fs::write(place.join(FIRST_SEGMENT), &sound).unwrap();
+        fs::write(&segment, &sound).unwrap();
         forge_signature(&place, written[0].version.height);
         assert_old_reads_fail(&network, 0, &written[0], "does not match this node's header and signature");
-        fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
+        fs::write(&segment, sound).unwrap();
 
         // All are stopped, so that no upload is under way when the place vanishes.
         network.processes.stop_and_skip_replay_window();
