@@ -223,8 +223,10 @@ impl Send {
                 self.reuse.check(&unlisted)?;
                 bundle.reused_names.extend(unlisted);
             }
+            // Full disks hold up the reads of a revocation until it has opened their reserve.
+            let lookup_timeout =
+                if administrators.is_empty() { timeout.min(LOOKUP_TIMEOUT) } else { session.read_timeout() };
             // A namespace may have become private since the file was written.
-            let lookup_timeout = timeout.min(LOOKUP_TIMEOUT);
             let ((mut summary, private), status) = tokio::join!(
                 read_consequences(&session, &bundle, &before, lookup_timeout),
                 RequestStatus::read(&session, &request, lookup_timeout)

@@ -1,12 +1,13 @@
 //! A volume that is not mounted, and disks that are full.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use quipu_crypto::key::SecretKey;
 use quipu_testkit::wait_until;
 
 use crate::organisations::{BOTH, Network};
-use crate::run::daemon::free_address;
+use crate::run::daemon::{self, free_address};
 use crate::run::{assert_has, text};
 use crate::site::Site;
 
@@ -78,19 +79,64 @@ fn without_room(config: &str) -> String {
     config.replace(line, "min_free_mib = 1048576")
 }
 
-#[test]
-fn members_are_revoked_while_every_disk_is_full() {
-    let nodes = ["acme", "bank", "city"];
-    let mut network = Network::found(&nodes);
-    network.change("organisation delegate city --timeout 60s");
+/// Restarts running nodes without room.
+fn fill_disks(network: &mut Network, nodes: &[&str]) {
     for node in nodes {
+        network.running[*node].wait_for_log("node started");
         network.stop(node);
         network.configure(node, |config| without_room(&config));
     }
     for node in nodes {
         network.start(node);
-        network.running[node].wait_for_log("the disk is nearly full");
+        network.running[*node].wait_for_log("the disk is nearly full");
     }
+}
+
+#[test]
+fn a_revocation_opens_the_reserve_although_the_first_node_to_answer_has_old_administrator_keys() {
+    let mut network = Network::found(&["acme", "bank", "city"]);
+    network.ok("tx put key value --timeout 60s");
+    network.running["acme"].wait_for_log("node started");
+    network.stop("acme");
+    for (name, approver) in [("acme", "bank"), ("bank", "acme-2")] {
+        network.ok(&format!("key generate {name}-2.key"));
+        let approvers = format!("--administrator {approver}.key --administrator city.key");
+        network.ok(&format!("organisation rotate {name} {name}-2.key {approvers} --timeout 60s"));
+    }
+    network.stop("bank");
+    network.stop("city");
+    for node in ["acme", "bank", "city"] {
+        network.configure(node, |config| without_room(&config));
+    }
+    let lagging = daemon::start(network.dir(), "acme");
+    lagging.wait_for_log("the disk is nearly full");
+    let revoke = "member revoke clerk-bank --administrator acme-2.key --administrator bank-2.key --timeout 90s";
+    thread::scope(|scope| {
+        let revocation = scope.spawn(|| network.run(revoke));
+        // After three seconds the command takes the membership of the only node that runs.
+        thread::sleep(Duration::from_secs(6));
+        lagging.stop();
+        let _running = ["bank", "city"].map(|node| daemon::start(network.dir(), node));
+        revocation.join().unwrap().expect(0);
+    });
+}
+
+#[test]
+fn a_revocation_from_a_file_is_checked_against_the_chain_while_every_disk_is_full() {
+    let nodes = ["acme", "bank", "city"];
+    let mut network = Network::found(&nodes);
+    network.change("member revoke clerk-bank --sign revoke.json --timeout 60s");
+    fill_disks(&mut network, &nodes);
+    let sent = network.ok("request send revoke.json --key acme.key --timeout 90s").to_string();
+    assert!(!sent.contains("warnings may be missing"), "{sent}");
+}
+
+#[test]
+fn members_are_revoked_while_every_disk_is_full() {
+    let nodes = ["acme", "bank", "city"];
+    let mut network = Network::found(&nodes);
+    network.change("organisation delegate city --timeout 60s");
+    fill_disks(&mut network, &nodes);
     network.ok("member revoke clerk-city --alone --administrator city.key --timeout 90s");
     network.ok(&format!("member revoke clerk-bank {BOTH} --timeout 90s"));
     for revoked in ["city", "bank"] {

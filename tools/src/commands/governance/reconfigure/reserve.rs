@@ -53,33 +53,36 @@ async fn connect_when_full(session: &Session, administrators: &[SharedKey]) -> O
     if administrators.is_empty() {
         return None;
     }
-    let membership = await_membership(session).await;
-    let is_listed = |key: &&SharedKey| membership.organisations.iter().any(|listed| listed.key == key.public());
-    let key = administrators.iter().find(is_listed)?;
-    let slots = Vec::from_iter(membership.nodes.iter().map(|node| node.slot));
-    let observer = session.client_for(&membership).ok()?;
-    let is_full = async |slot| observer.reader(INTERVAL).node(slot).status().await.is_ok_and(|status| status.disk.full);
-    while !join_all(slots.iter().copied().map(is_full)).await.contains(&true) {
+    let started = Instant::now();
+    let mut nodes = Vec::new();
+    let mut observer = session.client.clone();
+    loop {
         sleep(INTERVAL).await;
+        // Each round asks again, because a full node accepts no blocks, and so may have sent an old membership.
+        let Some(membership) = known_membership(session, started.elapsed()).await else { continue };
+        let is_listed = |key: &&SharedKey| membership.organisations.iter().any(|listed| listed.key == key.public());
+        let Some(key) = administrators.iter().find(is_listed) else { continue };
+        if nodes != membership.nodes {
+            nodes.clone_from(&membership.nodes);
+            observer = session.client_for(&membership).ok()?;
+        }
+        let slots = Vec::from_iter(nodes.iter().map(|node| node.slot));
+        let is_full = async |slot| observer.reader(INTERVAL).node(slot).status().await.is_ok_and(|it| it.disk.full);
+        if join_all(slots.iter().copied().map(is_full)).await.contains(&true) {
+            observer.close().await;
+            return Some((session.reopen_with(key).ok()?.client_for(&membership).ok()?, slots));
+        }
     }
-    observer.close().await;
-    Some((session.reopen_with(key).ok()?.client_for(&membership).ok()?, slots))
 }
 
 /// The membership that the work has read, because another download would compete with the work on a slow link. Full
 /// nodes can hold that read up, and then the membership of any node will do.
-async fn await_membership(session: &Session) -> Membership {
-    let started = Instant::now();
+async fn known_membership(session: &Session, waited: Duration) -> Option<Membership> {
     let timeout = session.read_timeout();
-    loop {
-        sleep(INTERVAL).await;
-        if let Some(membership) = session.client.last_read_membership() {
-            return membership;
+    match session.client.last_read_membership() {
+        None if waited >= MAX_LOCAL_READ_DELAY.min(timeout.div_f32(4.0)) => {
+            session.membership(Consistency::Local, timeout).await
         }
-        if started.elapsed() >= MAX_LOCAL_READ_DELAY.min(timeout.div_f32(4.0))
-            && let Some(membership) = session.membership(Consistency::Local, timeout).await
-        {
-            return membership;
-        }
+        read => read,
     }
 }
