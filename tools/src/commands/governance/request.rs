@@ -6,6 +6,7 @@ mod merge;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quipu_client::change_request::{RequestBundle, RequestFile};
@@ -223,9 +224,10 @@ impl Send {
                 self.reuse.check(&unlisted)?;
                 bundle.reused_names.extend(unlisted);
             }
-            // Full disks hold up the reads of a revocation until it has opened their reserve.
-            let lookup_timeout =
-                if administrators.is_empty() { timeout.min(LOOKUP_TIMEOUT) } else { session.read_timeout() };
+            // Full disks hold up the reads of a revocation until it has opened their reserve. If it cannot, two lookups
+            // in a row time out, and must leave time for the submission, which reports the cause.
+            let wait_for_reserve = if administrators.is_empty() { Duration::ZERO } else { timeout.div_f32(3.0) };
+            let lookup_timeout = timeout.min(LOOKUP_TIMEOUT).max(wait_for_reserve);
             // A namespace may have become private since the file was written.
             let ((mut summary, private), status) = tokio::join!(
                 read_consequences(&session, &bundle, &before, lookup_timeout),

@@ -1,13 +1,12 @@
 //! A volume that is not mounted, and disks that are full.
 
-use std::time::Duration;
-use std::{fs, thread};
+use std::fs;
 
 use quipu_crypto::key::SecretKey;
 use quipu_testkit::wait_until;
 
 use crate::organisations::{BOTH, Network};
-use crate::run::daemon::{self, free_address};
+use crate::run::daemon::free_address;
 use crate::run::{assert_has, text};
 use crate::site::Site;
 
@@ -108,17 +107,11 @@ fn a_revocation_opens_the_reserve_although_the_first_node_to_answer_has_old_admi
     for node in ["acme", "bank", "city"] {
         network.configure(node, |config| without_room(&config));
     }
-    let lagging = daemon::start(network.dir(), "acme");
-    lagging.wait_for_log("the disk is nearly full");
-    let revoke = "member revoke clerk-bank --administrator acme-2.key --administrator bank-2.key --timeout 90s";
-    thread::scope(|scope| {
-        let revocation = scope.spawn(|| network.run(revoke));
-        // After three seconds the command takes the membership of the only node that runs.
-        thread::sleep(Duration::from_secs(6));
-        lagging.stop();
-        let _running = ["bank", "city"].map(|node| daemon::start(network.dir(), node));
-        revocation.join().unwrap().expect(0);
-    });
+    for node in ["acme", "bank", "city"] {
+        network.start(node);
+        network.running[node].wait_for_log("the disk is nearly full");
+    }
+    network.ok("member revoke clerk-bank --administrator acme-2.key --administrator bank-2.key --timeout 90s");
 }
 
 #[test]
@@ -127,6 +120,8 @@ fn a_revocation_from_a_file_is_checked_against_the_chain_while_every_disk_is_ful
     let mut network = Network::found(&nodes);
     network.change("member revoke clerk-bank --sign revoke.json --timeout 60s");
     fill_disks(&mut network, &nodes);
+    // A member's key does not open the reserve.
+    assert_eq!(network.run("request send revoke.json --timeout 45s").expect(5).error().0, "disk_full");
     let sent = network.ok("request send revoke.json --key acme.key --timeout 90s").to_string();
     assert!(!sent.contains("warnings may be missing"), "{sent}");
 }

@@ -19,7 +19,7 @@ use crate::session::keys::SharedKey;
 /// open for five seconds.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs `work`. If that is slow, the first of `administrators` that the ledger has keeps the reserve of each full node open.
+/// Runs `work`. If that is slow, one of `administrators` keeps the reserve of each full node open.
 pub(crate) async fn with_reserve<T>(
     session: &Session,
     administrators: &[SharedKey],
@@ -50,9 +50,7 @@ async fn keep_open(session: &Session, administrators: &[SharedKey]) -> Infallibl
 /// Waits until a node is full, and returns an administrator's client and the nodes' slots. The administrator's key
 /// connects only then, because an agent may ask for a confirmation.
 async fn connect_when_full(session: &Session, administrators: &[SharedKey]) -> Option<(Client, Vec<Slot>)> {
-    if administrators.is_empty() {
-        return None;
-    }
+    let first = administrators.first()?;
     let started = Instant::now();
     let mut nodes = Vec::new();
     let mut observer = session.client.clone();
@@ -60,8 +58,6 @@ async fn connect_when_full(session: &Session, administrators: &[SharedKey]) -> O
         sleep(INTERVAL).await;
         // Each round asks again, because a full node accepts no blocks, and so may have sent an old membership.
         let Some(membership) = known_membership(session, started.elapsed()).await else { continue };
-        let is_listed = |key: &&SharedKey| membership.organisations.iter().any(|listed| listed.key == key.public());
-        let Some(key) = administrators.iter().find(is_listed) else { continue };
         if nodes != membership.nodes {
             nodes.clone_from(&membership.nodes);
             observer = session.client_for(&membership).ok()?;
@@ -70,6 +66,9 @@ async fn connect_when_full(session: &Session, administrators: &[SharedKey]) -> O
         let is_full = async |slot| observer.reader(INTERVAL).node(slot).status().await.is_ok_and(|it| it.disk.full);
         if join_all(slots.iter().copied().map(is_full)).await.contains(&true) {
             observer.close().await;
+            let is_listed = |key: &&SharedKey| membership.organisations.iter().any(|it| it.key == key.public());
+            // An old membership may list none of the keys that the other nodes accept.
+            let key = administrators.iter().find(is_listed).unwrap_or(first);
             return Some((session.reopen_with(key).ok()?.client_for(&membership).ok()?, slots));
         }
     }
