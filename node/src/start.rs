@@ -10,6 +10,7 @@ pub mod force_recover;
 mod identity;
 pub mod index_space;
 mod initial_status;
+mod listen_address;
 pub mod load;
 pub mod reload;
 mod rollback_check;
@@ -32,6 +33,7 @@ use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError}
 use tokio::net::TcpListener;
 
 use self::components::{Components, OpenedStore};
+use self::listen_address::ListenAddress;
 use self::rollback_check::LoadedWatermark;
 use crate::api::admin::AdminServer;
 use crate::api::admin::health::Health;
@@ -197,6 +199,7 @@ pub struct PreparedNode {
     access_log: Arc<OnceLock<AccessLog>>,
     /// Bound by [`run`], if the node accepts tunnels.
     tunnel_listener: Option<Arc<TcpListener>>,
+    listen_address: ListenAddress,
     deny: DenyList,
     slow_write: SlowWriteThreshold,
     key: SecretKey,
@@ -296,6 +299,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         credentials: SharedCredentials::default(),
         access_log: Arc::default(),
         tunnel_listener: None,
+        listen_address: ListenAddress::default(),
         deny: DenyList::default(),
         key,
         next_key,
@@ -403,6 +407,7 @@ async fn start_and_serve(
         node_identity = systemd.ready_while("waiting to be added to the network", identity::find(prepared, &store)) => node_identity?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
+    prepared.choose_listen_address(node_identity.node.key);
     let own_tip = store.tip();
     let store = tokio::select! {
         store = systemd.ready_while("catching up with the network", state_sync::run(prepared, &node_identity, store)) => store?,

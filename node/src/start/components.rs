@@ -271,7 +271,7 @@ impl ListenerIdentity<'_> {
         let network = prepared.genesis.network_id();
         let settings = NetworkSettings {
             max_clients: prepared.config.max_clients,
-            ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
+            ..NetworkSettings::new(prepared.listen(), self.slot, network).with_timing(&prepared.extra.timing)
         };
         let members = service.members.clone().into_receiver();
         let read_log = service.status.access_log.clone().map(|log| ReadLog { log, members });

@@ -117,7 +117,7 @@ pub(super) async fn run(
         .await
         .map_err(|_| StartError::Halted("the state-sync thread exited unexpectedly; see the log".to_owned()));
     listener.close(CloseCode::Stopping).await;
-    wait_for_port(prepared.config.listen).await;
+    wait_for_port(prepared.listen()).await;
     let data = prepared.dir.join(DATA_DIR);
     let failure = match store? {
         Ok(Some(store)) => return Ok(store),

@@ -81,7 +81,7 @@ pub(super) fn serve_status(
     let publisher = MembershipPublisher::new(local_keys, local_membership.clone(), peer_membership.clone())
         .with_records(&records)
         .with_deny(&prepared.deny, prepared.quorum_rule());
-    let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
+    let settings = NetworkSettings::new(prepared.listen(), node.slot, prepared.genesis.network_id());
     let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while discarded.recv().await.is_some() {} });
     let peers = fenced_peers(store);

@@ -248,6 +248,14 @@ fn one_of_two_voters_can_move_and_cannot_get_a_retired_key_back() {
     daemon(site.dir(), &["rotate", "--dir", "b", "--address", &new]).expect(0);
     site.ok("node rotate b b/node.next.pub.toml --timeout 60s");
     site.put("after");
+    // The first restart only loads the key. If `b` leads, `a` may not have the block with the new address by then.
+    let listened = || {
+        let log = site.log("b");
+        let starts = log.lines().filter(|line| line.contains("node started"));
+        Vec::from_iter(starts.map(|line| line.contains(&format!("listen={new}"))))
+    };
+    wait_until("the node has its new key", || listened().len() >= 3);
+    assert_eq!(listened(), [false, false, true]);
     site.write("retired.pub.toml", retired);
     site.run("node rotate b retired.pub.toml").fails(1, "retired_key");
 }
