@@ -347,7 +347,7 @@ fn run(dir: &Path, passphrase: &PassphraseArgs, log: Option<&str>) -> anyhow::Re
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
     raise_open_file_limit();
-    let listened = prepared.follow_restart(std::env::var(LISTENED).ok().and_then(|address| address.parse().ok()));
+    let listened = prepared.follow_restart(std::env::var(LISTENED).ok());
     let result = runtime.block_on(start::run(prepared, logs, stop.arrival()?));
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
     match result? {
@@ -365,19 +365,19 @@ fn raise_open_file_limit() {
     }
 }
 
-/// The environment variable in which [`restart_process`] passes on the address of the node's listener.
+/// The environment variable in which [`restart_process`] passes on the key and the address of the node's listener.
 const LISTENED: &str = "QUIPU_NODE_LISTENED";
 
 /// Re-executes the program with the same arguments, which discards all state but keeps the process id. Returns only if
 /// `exec` fails.
-fn restart_process(listened: Option<&SocketAddr>) -> anyhow::Error {
+fn restart_process(listened: Option<&String>) -> anyhow::Error {
     use std::os::unix::process::CommandExt as _;
     logging::flush();
     signals::ignore_harmless();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
     let mut command = std::process::Command::new("/proc/self/exe");
-    command.envs(listened.map(|address| (LISTENED, address.to_string())));
+    command.envs(listened.map(|value| (LISTENED, value)));
     anyhow::Error::from(command.arg0(name).args(arguments).exec()).context("cannot restart the node")
 }
 

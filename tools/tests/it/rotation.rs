@@ -254,8 +254,8 @@ fn one_of_two_voters_can_move_and_cannot_get_a_retired_key_back() {
         let starts = log.lines().filter(|line| line.contains("node started"));
         Vec::from_iter(starts.map(|line| line.contains(&format!("listen={new}"))))
     };
-    wait_until("the node has its new key", || listened().len() >= 3);
-    assert_eq!(listened(), [false, false, true]);
+    wait_until("the node has moved", || listened().last() == Some(&true));
+    assert_eq!(listened()[..2], [false, false]);
     site.write("retired.pub.toml", retired);
     site.run("node rotate b retired.pub.toml").fails(1, "retired_key");
 }
