@@ -365,7 +365,7 @@ fn raise_open_file_limit() {
     }
 }
 
-/// The environment variable in which [`restart_process`] passes on the key and the address of the node's listener.
+/// The environment variable in which [`restart_process`] passes on the node's key and the addresses that it listens on.
 const LISTENED: &str = "QUIPU_NODE_LISTENED";
 
 /// Re-executes the program with the same arguments, which discards all state but keeps the process id. Returns only if

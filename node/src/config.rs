@@ -17,7 +17,7 @@ pub mod owner;
 mod proxy;
 mod scrub;
 pub mod staging;
-mod tcp;
+pub(crate) mod tcp;
 mod text;
 mod timing;
 

@@ -262,7 +262,7 @@ impl Network {
         directory: watch::Receiver<Arc<ConnectionDirectory>>,
         peer_events: InboundSender,
         handler: Arc<dyn RequestHandler>,
-        NetworkExtras { read_log, tunnel_listener }: NetworkExtras,
+        NetworkExtras { read_log, tunnel_listeners }: NetworkExtras,
     ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let mut server = server_config(&settings, &identity)?;
@@ -290,9 +290,9 @@ impl Network {
             _alive: alive,
         });
         tokio::spawn(guard_task("accept", accept::run(Arc::clone(&context))));
-        if let Some(listener) = tunnel_listener {
-            server.transport_config(Arc::new(quic::for_tunnel(quic::accept_config(context.timeouts()))));
-            tokio::spawn(guard_task("accept-tunnels", tunnels::run(Arc::clone(&context), listener, server)));
+        server.transport_config(Arc::new(quic::for_tunnel(quic::accept_config(context.timeouts()))));
+        for listener in tunnel_listeners {
+            tokio::spawn(guard_task("accept-tunnels", tunnels::run(Arc::clone(&context), listener, server.clone())));
         }
         tokio::spawn(guard_task("dial", dial::run(context)));
         Ok(Self { endpoint, outgoing, address, peers, clients, closing, tasks_exited, drain_timeout })
@@ -346,8 +346,8 @@ impl Network {
 #[derive(Default)]
 pub(crate) struct NetworkExtras {
     pub(crate) read_log: Option<ReadLog>,
-    /// It outlives the network, because a node that joins by a snapshot starts two, one after the other.
-    pub(crate) tunnel_listener: Option<Arc<TcpListener>>,
+    /// They outlive the network, because a node that joins by a snapshot starts two, one after the other.
+    pub(crate) tunnel_listeners: Vec<Arc<TcpListener>>,
 }
 
 /// A handle for reading the number of client connections.

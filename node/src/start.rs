@@ -18,7 +18,6 @@ mod state_sync;
 mod syncing_service;
 
 use std::fs::{File, TryLockError};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -30,7 +29,6 @@ use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::membership::Node;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
-use tokio::net::TcpListener;
 
 use self::components::{Components, OpenedStore};
 use self::listen_address::ListenAddress;
@@ -197,8 +195,6 @@ pub struct PreparedNode {
     pub(crate) credentials: SharedCredentials,
     /// Opened by [`run`], if the node has one. A reload reopens it.
     access_log: Arc<OnceLock<AccessLog>>,
-    /// Bound by [`run`], if the node accepts tunnels.
-    tunnel_listener: Option<Arc<TcpListener>>,
     listen_address: ListenAddress,
     deny: DenyList,
     slow_write: SlowWriteThreshold,
@@ -298,7 +294,6 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         incarnation,
         credentials: SharedCredentials::default(),
         access_log: Arc::default(),
-        tunnel_listener: None,
         listen_address: ListenAddress::default(),
         deny: DenyList::default(),
         key,
@@ -345,7 +340,7 @@ fn check_deny(dir: &Path, deny: &[PublicKey], own_keys: &[PublicKey]) -> Result<
 /// # Errors
 /// A [`StartError`] if the node fails to start or halts.
 pub async fn run(
-    mut prepared: PreparedNode,
+    prepared: PreparedNode,
     logs: LogFilter,
     stop: impl Future<Output = ()>,
 ) -> Result<ExitReason, StartError> {
@@ -357,8 +352,7 @@ pub async fn run(
         prepared.access_log.get_or_init(|| log);
     }
     prepared.extra.tcp.routes().install();
-    prepared.tunnel_listener =
-        prepared.extra.tcp.listen().map(|address| listen_for_tunnels(&prepared.dir, address)).transpose()?;
+    prepared.listen_for_tunnels()?;
     let health = Health::default();
     let systemd = SystemdNotifier::begin(health.clone());
     let config = &prepared.config.operations;
@@ -374,17 +368,6 @@ pub async fn run(
     }
     drop(lock);
     result
-}
-
-fn listen_for_tunnels(dir: &Path, address: SocketAddr) -> Result<Arc<TcpListener>, ConfigError> {
-    let (address, listener) = crate::server::listener::bind(address).map_err(|error| ConfigError::Invalid {
-        path: dir.join(config::CONFIG_FILE),
-        message: format!(
-            "tcp.listen: cannot listen on TCP {address}: {error}; choose another address, or stop what has it"
-        ),
-    })?;
-    tracing::info!(%address, "listening for tunnels");
-    Ok(Arc::new(listener))
 }
 
 /// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.

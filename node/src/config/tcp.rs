@@ -70,8 +70,6 @@ impl TcpConfig {
         let others = [("http", config.http.as_ref().map(|http| http.listen)), ("operations", config.operations.listen)];
         for (section, other) in others {
             if let Some((address, other)) = self.listen.zip(other)
-                && address.port() == other.port()
-                && address.port() != 0
                 && (covers(address, other) || covers(other, address))
             {
                 return Err(InvalidSetting::TunnelAddressInUse { address, section });
@@ -81,9 +79,10 @@ impl TcpConfig {
     }
 }
 
-/// Whether a listener on `wider` also has the IP address of `other`.
-fn covers(wider: SocketAddr, other: SocketAddr) -> bool {
-    wider.ip() == other.ip() || (wider.ip().is_unspecified() && (wider.is_ipv6() || other.is_ipv4()))
+/// Whether a listener on `wider` also has the address `other`.
+pub(crate) fn covers(wider: SocketAddr, other: SocketAddr) -> bool {
+    let has_ip = wider.ip() == other.ip() || (wider.ip().is_unspecified() && (wider.is_ipv6() || other.is_ipv4()));
+    has_ip && wider.port() == other.port() && wider.port() != 0
 }
 
 /// A proxy's URL without its user and password.

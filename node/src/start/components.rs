@@ -275,7 +275,7 @@ impl ListenerIdentity<'_> {
         };
         let members = service.members.clone().into_receiver();
         let read_log = service.status.access_log.clone().map(|log| ReadLog { log, members });
-        let extras = NetworkExtras { read_log, tunnel_listener: prepared.tunnel_listener.clone() };
+        let extras = NetworkExtras { read_log, tunnel_listeners: prepared.tunnel_listeners() };
         Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service, extras)
     }
 }

@@ -91,6 +91,6 @@ pub(super) fn serve_status(
         status,
         peers: peers.clone(),
     });
-    let extras = NetworkExtras { read_log: None, tunnel_listener: prepared.tunnel_listener.clone() };
+    let extras = NetworkExtras { read_log: None, tunnel_listeners: prepared.tunnel_listeners() };
     Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler, extras)
 }

@@ -158,6 +158,37 @@ fn an_error_names_the_step_that_has_failed_and_never_a_password() {
     assert_has(&hosts.run("client", "network status --timeout 1s").json()["warnings"].to_string(), "--tcp-route");
 }
 
+/// Rotates the key of `b`, which `a` dials. `routes` lead to `a` and to the old address of `b`.
+fn move_b_to_another_tunnel_port(hosts: &mut Hosts, routes: &[String]) {
+    let moved = format!("b.example:7401={}:7601", hosts.hosts["b"].ip);
+    set(hosts, &[("QUIPU_TCP_ROUTES", &format!("{},{moved}", routes.join(",")))]);
+    hosts.site.configure("a", |config| config.replace(&routes[1], &format!("{}', '{moved}", routes[1])));
+    hosts.nodes["a"].signal(rustix::process::Signal::HUP);
+    hosts.site.configure("b", |config| config.replace("0.0.0.0:7600", "0.0.0.0:7601"));
+    daemon(hosts.site.dir(), &["rotate", "--dir", "b", "--address", "b.example:7401"]).expect(0);
+    hosts.run("client", "node rotate b b/node.next.pub.toml --timeout 60s").expect(0);
+    hosts.run("client", PUT).expect(0);
+    // The first restart only loads the key. If `b` leads, `a` may not have the block with the new address by then.
+    assert_tunnel_addresses(hosts, "b", &["0.0.0.0:7600", "0.0.0.0:7601 0.0.0.0:7600", "0.0.0.0:7601"]);
+}
+
+/// Checks the addresses that a node has bound for tunnels, from one start to the next.
+fn assert_tunnel_addresses(hosts: &Hosts, name: &str, expected: &[&str]) {
+    let bound = |start: &str| {
+        let rests = start.split("listening for tunnels address=").skip(1);
+        Vec::from_iter(rests.filter_map(|rest| rest.split_whitespace().next())).join(" ")
+    };
+    let starts = || {
+        let mut starts = Vec::from_iter(hosts.nodes[name].log().split("node started").map(bound));
+        // What follows the last start is no whole start.
+        starts.pop();
+        starts.dedup();
+        starts
+    };
+    wait_until("the node has left its old address", || starts().last().map(String::as_str) == expected.last().copied());
+    assert_eq!(starts(), expected);
+}
+
 #[test]
 fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     let Some(mut hosts) = without_udp(&["a", "b"]) else { return };
@@ -178,8 +209,9 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     hosts.nodes["b"].wait_for_log("state sync complete");
 
     // The older node dials, so it needs the route. It gets that without a restart.
-    let doctor = |name| said(hosts.command(name, &format!("doctor {name}")).env("QUIPU_TCP_ROUTES", "")).out;
-    wait_until("doctor names the way out", || doctor("a").contains("give it a route"));
+    let doctor =
+        |hosts: &Hosts, name| said(hosts.command(name, &format!("doctor {name}")).env("QUIPU_TCP_ROUTES", "")).out;
+    wait_until("doctor names the way out", || doctor(&hosts, "a").contains("give it a route"));
     let warnings = ["tcp.routes has c.example:7400", "has a route for b.example:7400, but the node has none"];
     wait_until("doctor warns of both routes", || {
         let found = hosts.doctor("a").out;
@@ -194,8 +226,10 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     // From here on, each block needs both nodes.
     hosts.run("client", "node promote b --timeout 60s").expect(0);
     hosts.run("client", PUT).expect(0);
-    daemon(hosts.site.dir(), &["rotate", "--dir", "b"]).expect(0);
-    hosts.run("client", "node rotate b b/node.next.pub.toml --timeout 60s").expect(0);
+    move_b_to_another_tunnel_port(&mut hosts, &routes);
+    // Two listeners cannot share a port, so the one for all of the host's addresses stays until the key changes.
+    let narrow = format!("{}:7600", hosts.hosts["a"].ip);
+    hosts.site.configure("a", |config| config.replace("0.0.0.0:7600", &narrow));
     daemon(hosts.site.dir(), &["rotate", "--dir", "a"]).expect(0);
     hosts.run("client", "node rotate a a/node.next.pub.toml --timeout 60s").expect(0);
     // A client that has only the genesis meets a new key at the end of its tunnel. The commands above have saved a
@@ -203,12 +237,13 @@ fn a_node_behind_a_proxy_joins_by_a_snapshot_votes_and_rotates_its_key() {
     std::fs::remove_dir_all(hosts.site.path(".cache")).ok();
     assert!(!hosts.site.path(".cache").exists());
     hosts.run("client", PUT).expect(0);
+    assert_tunnel_addresses(&hosts, "a", &["0.0.0.0:7600", &format!("{narrow} 0.0.0.0:7600"), &narrow]);
     wait_until("doctor shows the route", || {
-        let checks: serde_json::Value = serde_json::from_str(&doctor("b")).unwrap();
+        let checks: serde_json::Value = serde_json::from_str(&doctor(&hosts, "b")).unwrap();
         let peer = checks["checks"].row("check", "peer");
         peer["verdict"] == "fine" && peer.to_string().contains("through TCP a.inside:7600 behind the proxy")
     });
-    assert!(!(doctor("b") + &hosts.nodes["b"].log()).contains(PASSWORD));
+    assert!(!(doctor(&hosts, "b") + &hosts.nodes["b"].log()).contains(PASSWORD));
 }
 
 #[test]

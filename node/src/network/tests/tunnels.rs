@@ -39,7 +39,7 @@ impl Listener {
         let peers = Peers::new(Level::INITIAL);
         let events = InboundSender::PeerEvents(mpsc::channel(1).0, peers.clone());
         let directory = watch::channel(Arc::new(directory_of(&[MEMBER]))).1;
-        let extras = NetworkExtras { read_log: None, tunnel_listener: Some(Arc::new(listener)) };
+        let extras = NetworkExtras { read_log: None, tunnel_listeners: vec![Arc::new(listener)] };
         let network = Network::start_with(peers, settings, &key(1), directory, events, Arc::new(Echo), extras);
         Self { network: network.unwrap(), address }
     }
